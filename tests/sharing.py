@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import uuid
 from collections import defaultdict
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 
 import pytest
 
 from etcray.client import NotFoundError
 from etcray.runtime import ray_connection
+from tests.elections import LONG_ELECTION_MS
 
 FIXTURES = frozenset({"own_ray", "shared_cluster"})
 
@@ -33,7 +34,8 @@ class Shared:
 
         if self._cluster is None:
             directory = tmp_path_factory.mktemp("shared-cluster")
-            launched = Cluster.launch(nodes=3, name="shared", data_dir=directory, listen="127.0.0.1:0")
+            options = {"listen": "127.0.0.1:0", "election_timeout": LONG_ELECTION_MS}
+            launched = Cluster.launch(nodes=3, name="shared", data_dir=directory, **options)
             self._cluster = self._cluster_cleanup.enter_context(launched)
         return self._cluster
 
@@ -59,9 +61,12 @@ def sort_together(config, items):
     cluster says so with `mark.cluster(shared=True)`."""
     used = config.stash[SHARED].used_by_file
     for item in items:
-        asks_later = any(marker.kwargs.get("shared") for marker in item.iter_markers("cluster"))
-        used[item.path] |= FIXTURES if asks_later else FIXTURES & {*item.fixturenames}
+        used[item.path] |= FIXTURES if _is_marked(item, "shared") else FIXTURES & {*item.fixturenames}
     items.sort(key=lambda item: len(used[item.path]))
+
+
+def _is_marked(item, keyword):
+    return any(marker.kwargs.get(keyword) for marker in item.iter_markers("cluster"))
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -92,11 +97,13 @@ def shared_cluster(own_ray, shared, tmp_path_factory):
 
 
 @pytest.fixture
-def cluster(shared_cluster):
-    """Three members, a gateway and the history, with default options.
+def cluster(request, shared_cluster):
+    """Three members, a gateway and the history, with default options except for a long election timeout.
+    An unplanned election fails the test: see `tests.elections`.
 
     Earlier tests have written keys, and may have restarted or replaced any actor. A test keeps its keys under
     `prefix`, and leaves three voters, the settings as they were, and no compaction."""
+    from tests.cluster.leaders import without_unplanned_election
     from tests.cluster.writers import wait_until_healed
 
     wait_until_healed(shared_cluster, shared_cluster.status())
@@ -104,7 +111,9 @@ def cluster(shared_cluster):
         for lease in kv.leases():  # its expiry would add a revision in the middle of this test
             with suppress(NotFoundError):
                 kv.find_lease(lease).revoke()
-    return shared_cluster
+    is_planned = _is_marked(request.node, "elections")
+    with nullcontext() if is_planned else without_unplanned_election(shared_cluster):
+        yield shared_cluster
 
 
 @pytest.fixture

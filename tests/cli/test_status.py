@@ -24,7 +24,7 @@ from etcray.protocol.status import AlarmReport, as_json, from_json
 from etcray.runtime import gateway_records, ray_connection, run_file
 from etcray_storage.protocol.types import NOBODY, MemberId
 from tests.cli.test_running_clusters import STATUS
-from tests.gateway.metrics.served_cluster import ServedCluster
+from tests.gateway.metrics.served_cluster import SHORT_TIMING, ServedCluster
 from tests.gateway.operations.planning_supervisor import PlanningSupervisor
 from tests.gateway.tls.authority import Authority, self_signed
 from tests.transport.conftest import own_run_directory
@@ -253,7 +253,7 @@ def test_tls_and_authentication_with_and_without_a_quorum(tmp_path):
     authority = Authority(tmp_path)
     server = authority.issue("server")
     tls = ClientTls(cert_file=server.cert, key_file=server.key)
-    with ServedCluster(tmp_path / "cluster", tls=tls) as cluster:
+    with ServedCluster(tmp_path / "cluster", tls=tls, timing=SHORT_TIMING) as cluster:
         wait_until_served(cluster)
         cluster.server.dispatcher.router.request_seconds = 2.0
         cluster.server.feed.supervisor = supervisor = PlanningSupervisor(cluster)

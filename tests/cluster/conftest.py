@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from etcray.protocol.spec import DEFAULT_TIMING
 from etcray_bench.etcd import EtcdCluster
 from tests.etcd_tools import Etcdctl, Facts, distributions, require_etcd
 from tests.gateway.metrics.served_cluster import ServedCluster
@@ -25,7 +24,7 @@ def etcd_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdClust
 @pytest.fixture(scope="module")
 def etcray_endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Three members and a gateway in this process. A file whose tests need Ray overrides this."""
-    with ServedCluster(tmp_path_factory.mktemp("served"), timing=DEFAULT_TIMING) as served:
+    with ServedCluster(tmp_path_factory.mktemp("served")) as served:
         yield served.address
 
 

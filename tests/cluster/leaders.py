@@ -1,10 +1,10 @@
-"""Helpers for tests that involve the leader. On a busy machine, it can change at any time."""
+"""Helpers for tests that involve the leader. With the default timeout, a busy machine can change it."""
 
 from __future__ import annotations
 
 import os
 import signal
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 
 import ray
 
@@ -13,10 +13,11 @@ from etcray.protocol.spec import member_actor_name
 from etcray.runtime import ray_runtime
 from etcray_bench import failures
 from etcray_bench.etcd import stands_still
+from tests.cluster.writers import is_gone
+from tests.elections import require_same_term
 from tests.waiting import wait_for
 
 ANSWER_SECONDS = 10.0
-TERMS_MAX = 5
 
 
 def leader_of(cluster):
@@ -41,15 +42,29 @@ def ask(cluster, member):
 
 def term_of(cluster):
     """Waits until all members and the supervisor name the same leader, and returns its term."""
+    return _agreed_leader(cluster)[1]
 
+
+def _agreed_leader(cluster):
     def agreed():
         status = cluster.status()
         views = [ask(cluster, member) for member in status.members]
         if not all(view and view.leader == status.leader != 0 for view in views):
             return None
-        return max(view.term for view in views)
+        leader = next((member for member in status.members if member.id == status.leader), None)
+        return leader and (leader, max(view.term for view in views))
 
     return wait_for(agreed, "one leader for all members")
+
+
+@contextmanager
+def without_unplanned_election(cluster):
+    """Fails if the term rises during the block, unless the leader's process has ended."""
+    leader, term = _agreed_leader(cluster)
+    yield
+    if not is_gone(leader.process_id):
+        view = wait_for(lambda: ask(cluster, leader), f"an answer of {leader.name}, which led")
+        require_same_term(term, view.term, (member.data_directory for member in cluster.status().members))
 
 
 def _pause(cluster, *, the_leader):
@@ -90,17 +105,3 @@ def kill_leader(cluster):
     leader = pause_leader(cluster)
     failures.kill(leader.process_id)
     return leader
-
-
-def within_one_term(read_term, check, *, elections=0):
-    """Runs a check that holds only if the leader stays, apart from the `elections` that it causes itself.
-
-    It is repeated only if it has failed and there was another election meanwhile."""
-    for _ in range(TERMS_MAX - 1):
-        term = read_term()
-        try:
-            return check()
-        except AssertionError:
-            if read_term() <= term + elections:
-                raise
-    return check()

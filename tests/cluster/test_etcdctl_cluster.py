@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import json
 import re
-from functools import wraps
+from collections.abc import Iterator
 
 import pytest
 
 from etcray import Cluster
+from etcray_bench.etcd import EtcdCluster
 from etcray_storage.proto.rpc_pb2 import MemberListResponse
 from tests.cluster.conftest import Target
-from tests.cluster.leaders import (
-    within_one_term,
-)
-from tests.etcd_tools import Etcdctl, Facts, numbers, require_release
+from tests.elections import LONG_ELECTION_MS
+from tests.etcd_tools import Etcdctl, Facts, numbers, require_etcd, require_release
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("shared_cluster")]
 
@@ -28,15 +27,16 @@ def etcray_endpoint(cluster: Cluster) -> str:
     return cluster.endpoints[0]
 
 
-def in_one_term(test):
-    """For a test that compares two responses which name the leader, its term or its URL."""
-
-    @wraps(test)
-    def repeated(**fixtures):
-        facts = fixtures.get("facts") or fixtures["target"].facts
-        within_one_term(lambda: facts.status().raftTerm, lambda: test(**fixtures))
-
-    return repeated
+@pytest.fixture(scope="module")
+def etcd_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
+    """These tests compare responses that name the leader, so it must stay. The other files need etcd's
+    default timeout, which decides the shortest lease."""
+    directory, options = (
+        tmp_path_factory.mktemp("etcd-cluster"),
+        {"--election-timeout": str(LONG_ELECTION_MS)},
+    )
+    with EtcdCluster(directory, members=3, binary=require_etcd(), options=options) as launched:
+        yield launched
 
 
 def rows(table: str) -> list[list[str]]:
@@ -56,7 +56,6 @@ def utf8(text: str) -> str:
 # --- members ----------------------------------------------------------------------------------
 
 
-@in_one_term
 def test_member_list_prints_lines(ctl: Etcdctl, facts: Facts) -> None:
     expected = "".join(
         f"{member.ID:x}, started, {member.name}, {','.join(member.peerURLs)}, "
@@ -68,7 +67,6 @@ def test_member_list_prints_lines(ctl: Etcdctl, facts: Facts) -> None:
     assert ctl.ok("member", "list", "--hex") == expected
 
 
-@in_one_term
 def test_member_list_prints_a_table(ctl: Etcdctl, facts: Facts) -> None:
     header, *body = rows(ctl.ok("member", "list", "-w", "table"))
     assert header == ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"]
@@ -78,7 +76,6 @@ def test_member_list_prints_a_table(ctl: Etcdctl, facts: Facts) -> None:
     ]
 
 
-@in_one_term
 def test_member_list_prints_json(ctl: Etcdctl, facts: Facts) -> None:
     answer = json.loads(ctl.ok("member", "list", "-w", "json"))
     status = facts.status()
@@ -98,7 +95,6 @@ def test_member_list_prints_json(ctl: Etcdctl, facts: Facts) -> None:
     }
 
 
-@in_one_term
 def test_member_list_prints_fields(ctl: Etcdctl, facts: Facts) -> None:
     cluster, member, *rest = ctl.ok("member", "list", "-w", "fields").split("\n")
     status = facts.status()
@@ -114,7 +110,6 @@ def test_member_list_prints_fields(ctl: Etcdctl, facts: Facts) -> None:
     assert rest == [*expected, ""]
 
 
-@in_one_term
 def test_member_list_prints_protobuf(ctl: Etcdctl, facts: Facts) -> None:
     response = MemberListResponse()
     response.ParseFromString(ctl.ok("member", "list", "-w", "protobuf").encode("latin-1"))
@@ -151,14 +146,12 @@ def matches(patterns: list[str], cells: list[str]) -> bool:
     return all(re.fullmatch(pattern, cell) for pattern, cell in zip(patterns, cells, strict=True))
 
 
-@in_one_term
 def test_endpoint_status_prints_a_line(target: Target) -> None:
     ctl = target.etcdctl
     line = ctl.ok("endpoint", "status").removesuffix("\n")
     assert matches([*status_cells(target, ctl.endpoint).values()], line.split(", ")), line
 
 
-@in_one_term
 def test_endpoint_status_prints_a_table(target: Target) -> None:
     ctl = target.etcdctl
     header, *body = rows(ctl.ok("endpoint", "status", "-w", "table"))
@@ -168,7 +161,6 @@ def test_endpoint_status_prints_a_table(target: Target) -> None:
     assert matches([*expected.values()], body[0]), body
 
 
-@in_one_term
 def test_endpoint_status_prints_json(target: Target) -> None:
     ctl = target.etcdctl
     (answer,) = json.loads(ctl.ok("endpoint", "status", "-w", "json"))
@@ -189,7 +181,6 @@ def test_endpoint_status_prints_json(target: Target) -> None:
     assert status.leader in [each.ID for each in target.facts.members()]
 
 
-@in_one_term
 def test_endpoint_status_prints_fields(target: Target) -> None:
     ctl = target.etcdctl
     output = ctl.ok("endpoint", "status", "-w", "fields")
@@ -206,7 +197,6 @@ def test_endpoint_status_prints_fields(target: Target) -> None:
         assert f"{line}\n" in output
 
 
-@in_one_term
 def test_endpoint_status_of_the_cluster_asks_every_client_url_of_the_members(target: Target) -> None:
     urls = {url for each in target.facts.members() for url in each.clientURLs}
     lines = target.etcdctl.ok("endpoint", "status", "--cluster").splitlines()
@@ -237,7 +227,6 @@ def test_endpoint_health_prints_every_format(ctl: Etcdctl) -> None:
     assert fields.startswith(f'"Endpoint" : "{ctl.endpoint}"\n"Health" : true\n"Took" : ')
 
 
-@in_one_term
 def test_endpoint_health_of_the_cluster_asks_every_client_url_of_the_members(target: Target) -> None:
     urls = {url for each in target.facts.members() for url in each.clientURLs}
     answers = json.loads(target.etcdctl.ok("endpoint", "health", "--cluster", "-w", "json"))

@@ -20,39 +20,27 @@ from etcray.supervisor.records import MemberRecord, records_of
 from etcray.supervisor.runtime import RayRuntime
 from etcray.support.processes import descendants
 from etcray_bench import failures
-from tests.cluster.leaders import (
-    kill_leader,
-    pause_leader,
-    term_of,
-)
+from tests.cluster.leaders import kill_leader, pause_leader, term_of
 from tests.cluster.writers import Writers, is_gone, kill, wait_until_healed
+from tests.elections import LONG_ELECTION_MS, leader_changes
 from tests.suites import REPEAT
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 
-on_both_transports = pytest.mark.parametrize(
-    "victim", ["ray", pytest.param("direct", marks=REPEAT)], indirect=True
-)
-
-
-@pytest.fixture(scope="module")
-def direct(own_ray, tmp_path_factory):
-    options = {"data_dir": tmp_path_factory.mktemp("direct"), "transport": "direct", "history": False}
+@pytest.fixture(scope="module", params=["ray", pytest.param("direct", marks=REPEAT)])
+def victim(request, own_ray, tmp_path_factory):
+    """Unlike the shared cluster, it has the default election timeout."""
+    options = {"data_dir": tmp_path_factory.mktemp("failover"), "transport": request.param, "history": False}
     with Cluster.launch(nodes=3, name="failover", listen="127.0.0.1:0", **options) as launched:
+        wait_until_healed(launched, launched.status())
         yield launched
 
 
-@pytest.fixture
-def victim(request, cluster):
-    return request.getfixturevalue("direct") if request.param == "direct" else cluster
-
-
-@on_both_transports
 def test_the_leader_is_killed_and_no_client_sees_an_error(victim: Cluster) -> None:
     """The leader is killed twice, and the supervisor in between."""
-    earlier = set(leader_logs(victim).splitlines())
+    earlier = set(leader_logs(victim))
     with Writers(victim.endpoints[0]) as writers:
         for is_last in (False, True):
             writers.progress()
@@ -66,7 +54,7 @@ def test_the_leader_is_killed_and_no_client_sees_an_error(victim: Cluster) -> No
     with Client(victim.endpoints[0]) as client:
         writers.check(client)
     wait_until_healed(victim, victim.status())
-    reasons = "\n".join(sorted(set(leader_logs(victim).splitlines()) - earlier))
+    reasons = "\n".join(sorted(set(leader_logs(victim)) - earlier))
     assert 'reason="its process ended"' in reasons or 'reason="a call to it failed"' in reasons, reasons
 
 
@@ -84,7 +72,6 @@ def kill_supervisor(cluster: Cluster) -> None:
     wait_for(has_found_them, "a successor with the same members")
 
 
-@on_both_transports
 def test_writes_go_on_while_a_new_supervisor_has_not_heard_from_the_members(victim: Cluster) -> None:
     """As when Ray's head ends just after it has restarted the supervisor."""
     before = victim.status()
@@ -113,7 +100,6 @@ def test_writes_go_on_while_a_new_supervisor_has_not_heard_from_the_members(vict
     wait_until_healed(victim, before)
 
 
-@on_both_transports
 def test_the_leader_is_paused_and_no_client_sees_an_error(victim: Cluster) -> None:
     with Writers(victim.endpoints[0]) as writers:
         leader = pause_leader(victim)
@@ -171,25 +157,21 @@ def test_a_gateway_and_a_history_that_hang_are_restarted(cluster: Cluster) -> No
         client.sql("SELECT count(*) FROM history")
 
 
-def test_a_pause_of_the_whole_machine_causes_no_election(tmp_path: Path) -> None:
-    """Every process of the cluster and of Ray is paused for longer than the longest election timeout. That
-    timeout is so long that a busy machine alone causes no election."""
-    options = {"election_timeout": 2_500, "history": False}
-    with Cluster.launch(3, name="paused", data_dir=tmp_path, listen="127.0.0.1:0", **options) as cluster:
-        status = wait_until_healed(cluster, cluster.status())
-        term, processes = term_of(cluster), descendants(os.getpid())
-        assert {actor.process_id for actor in status.actors} < set(processes)
-        try:
-            for process in processes:
-                send(process, signal.SIGSTOP)
-            time.sleep(5.5)
-        finally:
-            for process in processes:
-                send(process, signal.SIGCONT)
-        with Client(cluster.endpoints[0]) as client:
-            client.put("still", "there")
-        wait_until_healed(cluster, status)
-        assert term_of(cluster) == term, leader_logs(cluster)
+def test_a_pause_of_the_whole_machine_causes_no_election(cluster: Cluster) -> None:
+    """Every process of the cluster and of Ray is paused for longer than the longest election timeout."""
+    status, term, processes = cluster.status(), term_of(cluster), descendants(os.getpid())
+    assert {actor.process_id for actor in status.members} < set(processes)
+    try:
+        for process in processes:
+            send(process, signal.SIGSTOP)
+        time.sleep(2 * LONG_ELECTION_MS / 1000 + 0.5)
+    finally:
+        for process in processes:
+            send(process, signal.SIGCONT)
+    with Client(cluster.endpoints[0]) as client:
+        client.put("still", "there")
+    wait_until_healed(cluster, status)
+    assert term_of(cluster) == term, leader_logs(cluster)
 
 
 def send(process: int, number: signal.Signals) -> None:
@@ -197,11 +179,8 @@ def send(process: int, number: signal.Signals) -> None:
         os.kill(process, number)
 
 
-def leader_logs(cluster: Cluster) -> str:
-    """In one, by time."""
-    paths = [Path(member.data_directory, "leader.log") for member in cluster.status().members]
-    texts = [path.read_text() for path in paths if path.exists()]
-    return "\n".join(sorted("".join(texts).splitlines()))
+def leader_logs(cluster: Cluster) -> list[str]:
+    return leader_changes(member.data_directory for member in cluster.status().members)
 
 
 def wait_until_healed_while_writing(cluster: Cluster, old_process: int) -> set[int]:

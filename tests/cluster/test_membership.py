@@ -14,13 +14,7 @@ from etcray.cluster import Teller
 from etcray.errors import MembershipError
 from etcray.protocol.status import ClusterStatus, MemberReport
 from etcray_bench import failures
-from tests.cluster.leaders import (
-    ask,
-    leader_of,
-    pause_leader,
-    term_of,
-    within_one_term,
-)
+from tests.cluster.leaders import ask, leader_of, pause_leader
 from tests.cluster.test_cli_sql import run
 from tests.cluster.writers import Writers, kill
 from tests.etcd_tools import Etcdctl, require_release
@@ -72,20 +66,15 @@ def check_revisions(cluster: Cluster) -> None:
 
 
 def test_members_are_listed_as_started_with_their_client_urls(whole: Cluster, ctl: Etcdctl) -> None:
-    def check() -> None:
-        members = listed(ctl)
-        status = whole.status()
-        for member in status.members:
-            expected = ["started", member.name, f"ray://{whole.name}/{member.name}"]
-            assert members[f"{member.id:x}"][:3] == expected
-        lines = [line.split(", ") for line in ctl.ok("endpoint", "status", "--cluster").splitlines()]
-        assert {line[1]: line[0] for line in lines} == {member: found[3] for member, found in members.items()}
-        leading = [line[0] for line in lines for cell in line if cell == "true"]
-        assert leading == [f"http://{whole.endpoints[0]}"], (
-            "one leader, with the gateway's URL, and no learner"
-        )
-
-    within_one_term(lambda: term_of(whole), check)
+    members = listed(ctl)
+    status = whole.status()
+    for member in status.members:
+        expected = ["started", member.name, f"ray://{whole.name}/{member.name}"]
+        assert members[f"{member.id:x}"][:3] == expected
+    lines = [line.split(", ") for line in ctl.ok("endpoint", "status", "--cluster").splitlines()]
+    assert {line[1]: line[0] for line in lines} == {member: found[3] for member, found in members.items()}
+    leading = [line[0] for line in lines for cell in line if cell == "true"]
+    assert leading == [f"http://{whole.endpoints[0]}"], "one leader, with the gateway's URL, and no learner"
     assert ctl.ok("endpoint", "health", "--cluster").count("is healthy") == 3
 
 
@@ -108,21 +97,20 @@ def test_a_member_that_etcdctl_adds_is_started_automatically(whole: Cluster, ctl
     assert list(directory.parent.glob(f"{name}.removed-*"))
 
 
+@pytest.mark.cluster(elections=True)
 def test_etcdctl_moves_the_leader(whole: Cluster, ctl: Etcdctl) -> None:
-    def check() -> None:
-        leader = leader_of(whole)
-        follower = next(member for member in whole.status().members if member.id != leader.id)
-        ctl.ok("move-leader", f"{follower.id:x}")
-        assert ask(whole, follower).role == "leader"
-        whole.move_leader(leader.name)
-        assert whole.status().leader == leader.id
-
-    within_one_term(lambda: term_of(whole), check, elections=2)
+    leader = leader_of(whole)
+    follower = next(member for member in whole.status().members if member.id != leader.id)
+    ctl.ok("move-leader", f"{follower.id:x}")
+    assert ask(whole, follower).role == "leader"
+    whole.move_leader(leader.name)
+    assert whole.status().leader == leader.id
 
 
 # --- in one step ------------------------------------------------------------------------------
 
 
+@pytest.mark.cluster(elections=True)
 def test_membership_changes_and_the_leaders_removal_cause_no_client_error(
     whole: Cluster, is_long: bool
 ) -> None:
@@ -130,7 +118,6 @@ def test_membership_changes_and_the_leaders_removal_cause_no_client_error(
     steps: list[str] = []
     with Writers(whole.endpoints[0], count=4) as writers:
         writers.progress(20)
-        term_of(whole)
         leader = leader_of(whole)
         whole.remove_member(leader.name, tell=steps.append)
         for size in (5, 3, 1) if is_long else (1,):
@@ -164,10 +151,6 @@ def grow_while_the_supervisor_is_killed(cluster: Cluster) -> ClusterStatus:
 
 
 def test_members_have_their_own_client_urls_also_with_authentication(whole: Cluster, ctl: Etcdctl) -> None:
-    within_one_term(lambda: term_of(whole), lambda: check_client_urls_with_authentication(whole, ctl))
-
-
-def check_client_urls_with_authentication(whole: Cluster, ctl: Etcdctl) -> None:
     expected = {member: fields[3] for member, fields in listed(ctl).items()}
     assert len(set(expected.values())) == 3
     with whole.client() as anybody:
@@ -185,6 +168,7 @@ def check_client_urls_with_authentication(whole: Cluster, ctl: Etcdctl) -> None:
     assert {one["id"]: ",".join(one["client_urls"]) for one in shown["members"]} == expected
 
 
+@pytest.mark.cluster(elections=True)
 def test_a_learner_is_added_promoted_and_leads_and_invalid_changes_are_refused(
     whole: Cluster, ctl: Etcdctl
 ) -> None:
@@ -196,15 +180,11 @@ def test_a_learner_is_added_promoted_and_leads_and_invalid_changes_are_refused(
 
     before = sorted(member.name for member in whole.status().members)
     assert named(etcray("list", "--json")) == before
+    shown = json.loads(etcray("list", "--json")[1])["members"]
+    told = {one["id"]: ",".join(one["client_urls"]) for one in shown}
+    assert len(set(told.values())) == len(before)
+    assert told == {member: fields[3] for member, fields in listed(ctl).items()}
 
-    def lists_agree() -> bool:
-        """The gateway's own URL goes with the leader, which may change between the two."""
-        shown = json.loads(etcray("list", "--json")[1])["members"]
-        told = {one["id"]: ",".join(one["client_urls"]) for one in shown}
-        assert len(set(told.values())) == len(before)
-        return told == {member: fields[3] for member, fields in listed(ctl).items()}
-
-    wait_for(lists_agree, "the same client URLs from etcray and etcdctl")
     code, out, errors = etcray("add", "by-hand", "--learner")
     assert code == 0, errors
     assert "by-hand" in out
@@ -232,12 +212,11 @@ def test_a_learner_is_added_promoted_and_leads_and_invalid_changes_are_refused(
 
     def is_followed() -> bool:
         """Who follows the leader finds one that came later."""
-        if (status := whole.status()).leader != pupil.id:
-            whole.move_leader("by-hand")
-        history = status.history
+        history = whole.status().history
         return history is not None and history.is_following and history.source == "by-hand"
 
     wait_for(is_followed, "the history to follow the newest member")
+    assert whole.status().leader == pupil.id
     assert named(etcray("remove", "by-hand", "--json")) == before
     code, _, errors = etcray("remove", "by-hand")
     assert (code, "there is no member 'by-hand'" in errors) == (1, True)

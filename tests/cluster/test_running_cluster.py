@@ -16,11 +16,7 @@ from etcray.runtime import actor_settings, idle_agent
 from etcray.support.processes import descendants
 from etcray_bench import failures
 from tests.benchmarks.load.test_workloads import run_answered, short_load
-from tests.cluster.leaders import (
-    leader_of,
-    term_of,
-    within_one_term,
-)
+from tests.cluster.leaders import leader_of, without_unplanned_election
 from tests.cluster.test_cli_sql import run
 from tests.gateway.metrics.reading import read_page
 from tests.waiting import wait_for
@@ -89,10 +85,6 @@ def test_tasks_have_runtime_environments_in_our_own_ray() -> None:
 
 
 def test_every_prometheus_target_has_a_page(cluster: Cluster, prefix: str) -> None:
-    within_one_term(lambda: term_of(cluster), lambda: check_targets(cluster, prefix))
-
-
-def check_targets(cluster: Cluster, prefix: str) -> None:
     with cluster.client() as client:
         revision = client.put(prefix, "v").revision
     cluster.sql("SELECT 1")  # waits for the history, which starts last
@@ -141,11 +133,8 @@ def ask(cluster: Cluster, path: str, body: object = None) -> list[Any]:
         return [json.loads(line) for line in response.read().splitlines()]
 
 
+@pytest.mark.cluster(elections=True)
 def test_a_follower_is_made_the_leader_over_http(cluster: Cluster) -> None:
-    within_one_term(lambda: term_of(cluster), lambda: move_the_leader_over_http(cluster), elections=1)
-
-
-def move_the_leader_over_http(cluster: Cluster) -> None:
     def current() -> Any:
         [now] = ask(cluster, "/cluster")
         return [one["name"] for one in now["members"] if one["is_leader"]] == [
@@ -168,6 +157,14 @@ def move_the_leader_over_http(cluster: Cluster) -> None:
     assert ask(cluster, "/cluster/changes", wanted)[-1] == {"done": True}
     status = cluster.status()
     assert [member.name for member in status.members if member.id == status.leader] == [follower]
+
+
+@pytest.mark.cluster(elections=True)
+def test_an_unplanned_election_fails_a_test(cluster: Cluster) -> None:
+    leader = leader_of(cluster)
+    follower = next(member for member in cluster.status().members if member.id != leader.id)
+    with pytest.raises(AssertionError, match="unplanned election"), without_unplanned_election(cluster):
+        cluster.move_leader(follower.name)
 
 
 @pytest.mark.parametrize(

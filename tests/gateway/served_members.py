@@ -50,9 +50,9 @@ class Served:
         self._links.set_addresses({member: self.address_for_gateway(member) for member in self.board.members})
         return {member: RecordedLink(self, member, link) for member, link in self._links.by_member.items()}
 
-    def __exit__(self, *_):
+    def __exit__(self, *exception):
         self._gateway.close(self._links.close)
-        super().__exit__()
+        super().__exit__(*exception)
 
 
 class ServedByCalls(Served, LocalCluster):

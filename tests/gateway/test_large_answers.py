@@ -263,6 +263,7 @@ def test_a_range_continues_at_another_member_and_a_transaction_fails_clearly(clu
         other.begin()
         call(cluster, "DeleteRange", rpc.DeleteRangeRequest(key=b"k/200", range_end=b"k0"))
         cluster.intercept = cut
+        cluster.expect_elections()
         old.transfer_leadership(api.encode(api.TransferRequest(cluster.followers()[0])))
         status, message = reader.finish()
         assert other.finish()[0] == grpc.StatusCode.UNAVAILABLE.value[0]

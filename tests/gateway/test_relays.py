@@ -99,10 +99,12 @@ class Gateways:
         for links in self._links:
             links.close()
 
-    def __exit__(self, *_):
+    def __exit__(self, *exception):
         self.run(self._close())
-        super().__exit__()
-        self._loop.close()
+        try:
+            super().__exit__(*exception)
+        finally:
+            self._loop.close()
 
 
 class ByCalls(Gateways, LocalCluster):

@@ -37,13 +37,14 @@ from etcray_storage.protocol.commands import (
 from etcray_storage.protocol.limits import CACHE_BYTES
 from etcray_storage.protocol.types import MemberId
 from etcray_storage.protocol.versions import CONTROL_RECORDS
+from tests.elections import LONG_ELECTION_MS, require_same_term
 from tests.member.called import BlockingMember
 from tests.waiting import wait_for
 
 MemberCommand = MemberAdd | MemberPromote | MemberPublish | MemberRemove
 
 STEADY = Timing(heartbeat_ms=30, election_ms=5_000)
-"""For tests that need their leader to stay: on a busy machine the default timeout causes elections."""
+"""For tests that need their leader to stay: see `tests.elections`."""
 CHANGES = 0xC0
 """The session in which members are added and removed."""
 
@@ -104,6 +105,8 @@ class LocalCluster:
         self.room: dict[MemberId, int] = {}
         """How many bytes a member may still write; as many as it likes if it is not in here."""
         self._changes = 0
+        self._lasting_term: int | None = None
+        """The term in which the cluster must end; None if it may have elections."""
         for member in self.spec.members:
             self.start(member.id)
         for member in self.spec.members[:1]:  # nobody has to wait for a time-out
@@ -111,6 +114,8 @@ class LocalCluster:
                 self.campaign(member.id)
         if is_new and self.spec.members:
             self.wait_for_version(upkeep.cluster_version)
+            if self.spec.timing.election_ms >= LONG_ELECTION_MS:
+                self._lasting_term = self.leader().status().term
 
     def wait_for_version(self, version: int) -> None:
         """Every cluster begins at the first version, and its leader raises it. What is written before that
@@ -125,8 +130,18 @@ class LocalCluster:
     def __enter__(self) -> LocalCluster:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: object = None, *_: object) -> None:
+        lasting = self._lasting_term if kind is None else None
+        terms = [member.status().term for member in self.board.members.values()] if lasting else []
         self.stop_all()
+        if lasting:
+            require_same_term(
+                lasting, max(terms, default=lasting), (member.data_directory for member in self.spec.members)
+            )
+
+    def expect_elections(self) -> None:
+        """From now on, an election does not fail the test."""
+        self._lasting_term = None
 
     def start(self, member_id: MemberId) -> None:
         name = next(member.name for member in self.spec.members if member.id == member_id)
@@ -142,6 +157,7 @@ class LocalCluster:
             member.connect({line.recipient: MemoryAddress(line) for line in lines})
 
     def stop(self, member_id: MemberId) -> None:
+        self.expect_elections()
         self.board.members[member_id].close()  # its peers are still answered: a leader hands over
         del self.board.members[member_id]
 
@@ -151,6 +167,7 @@ class LocalCluster:
             self.stop(member_id)
 
     def isolate(self, member_id: MemberId) -> None:
+        self.expect_elections()
         for peer in self.spec.members:
             self.board.cut |= {(member_id, peer.id), (peer.id, member_id)}
 
@@ -244,6 +261,7 @@ class LocalCluster:
 
     def campaign(self, member_id: MemberId) -> None:
         """Have a member's time-out be over."""
+        self.expect_elections()
         opened = self.board.members[member_id]._opened
         assert opened is not None
         opened.driver._raft.state.election_deadline = 0.0

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import gc
 import random
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from etcray.member.actor import calm_collector
 from etcray.member.leases import expiry
 from etcray.member.leases.expiry import LEASE_ROUND_SECONDS
 from etcray.member.leases.lessor import LEASE_CHECKPOINT_SECONDS_MIN
@@ -411,43 +408,19 @@ def test_over_twenty_leader_changes_a_lease_lives_no_longer_than_is_stated(tmp_p
         assert ended >= 2, "the bound was hardly tried"
 
 
-ATTEMPTS = 3
-"""Somebody else's work may keep the processor from a member for an election timeout; hardly each time."""
-
-
-@pytest.fixture
-def collector_of_a_member() -> Iterator[None]:
-    """The garbage collector as it is in a member's own process. That of a process full of tests stops all
-    three members at once, for 0.25 s of an election timeout of 0.6 at each full collection."""
-    thresholds = gc.get_threshold()
-    calm_collector()
-    yield
-    gc.set_threshold(*thresholds)
-    gc.unfreeze()
-
-
-@pytest.mark.usefixtures("collector_of_a_member")
 @pytest.mark.slow
-def test_ten_thousand_leases_that_end_together_cost_no_election(tmp_path: Path) -> None:
-    # With the timers of real clusters: the other tests' are shorter than a busy process may pause, and
-    # here three members share one.
-    with SteppedCluster(tmp_path, timing=Timing()) as cluster:
-        client = Client(cluster)
-        elections = [_elections_while_leases_end(cluster, client, 10_000)]
-        while elections[-1] and len(elections) < ATTEMPTS:
-            elections.append(_elections_while_leases_end(cluster, client, 10_000))
-        assert elections[-1] == 0, f"there were {elections} elections in {len(elections)} attempts"
+def test_ten_thousand_leases_end_together_in_small_entries_and_without_an_election(tmp_path: Path) -> None:
+    """The limit on an entry's work is what keeps the leader's heartbeats going at any election timeout."""
+    count = 10_000
+    with SteppedCluster(tmp_path, timing=STEADY) as cluster:
+        client, leader = Client(cluster), cluster.leader()
+        for first in range(1, count, 1_000):
+            leases = range(first, first + 1_000)
+            client.grant(*leases, ttl_seconds=60)
+            client.put({b"%d" % lease: lease for lease in leases})
+        before = leader.status()
+        cluster.seconds += 60
+        wait_for(lambda: leader.status().revision == before.revision + count, "the end of each lease")
+        assert leader.status().commit_index - before.commit_index >= count // 1_000
         assert cluster.wait_until_equal() == {}
-
-
-def _elections_while_leases_end(cluster: SteppedCluster, client: Client, count: int) -> int:
-    leases = list(range(1, count + 1))
-    ended = cluster.leader().status().revision + 2 * count  # a put and an end for each
-    for start in range(0, count, 1_000):
-        piece = leases[start : start + 1_000]
-        client.grant(*piece, ttl_seconds=60)
-        client.put({b"%d" % lease: lease for lease in piece})
-    before = cluster.leader().status().term
-    cluster.seconds += 60
-    wait_for(lambda: cluster.leader().status().revision == ended or None, "the last end")
-    return cluster.leader().status().term - before
+        assert leader.status().term == before.term

@@ -1,4 +1,4 @@
-"""Deaths and internal errors fail a test, unless it has declared them."""
+"""Deaths, internal errors and elections fail a test, unless it has declared them."""
 
 from __future__ import annotations
 
@@ -10,16 +10,19 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from etcray import Cluster
+from etcray.protocol.member import TransferRequest, encode
 from etcray.support.event_log import FAILURE_LOG, LINES_MAX, EventLog, add_to_failure_log
 from etcray.transport.link import MemberUnreachableError
 from etcray_bench import failures
 from etcray_bench.failures import UnexpectedFailureError, Watch
 from etcray_storage.errors import TIMEOUT, error_by_number
+from tests.member.local_cluster import STEADY, LocalCluster
 from tests.waiting import wait_for
 
 ROOT = Path(__file__).parents[2]
@@ -126,6 +129,19 @@ def test_the_plugin_fails_only_the_test_that_did_not_declare_it(tmp_path):
     said = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
     assert re.findall(r"^ERROR \S+::(\w+)", said, re.M) == ["test_undeclared"], said
     assert "a defect" in said
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_planned", [False, True])
+def test_only_an_unplanned_election_fails_a_cluster_in_this_process(tmp_path, is_planned):
+    fails = pytest.raises(AssertionError, match=r"(?s)unplanned election.*leadership transfer requested")
+    with nullcontext() if is_planned else fails, LocalCluster(tmp_path, timing=STEADY) as cluster:
+        if is_planned:
+            cluster.expect_elections()
+        leader = cluster.leader()
+        follower = next(member for member in cluster.board.members if member != leader.spec.id)
+        leader.transfer_leadership(encode(TransferRequest(follower)))
+        assert cluster.leader() is not leader
 
 
 @pytest.mark.cluster

@@ -15,17 +15,22 @@ from etcray.testing.gateway import LocalGateway
 from etcray.transport.link import AsyncLink, Links
 from etcray.transport.selection import transport_of
 from etcray_storage.protocol.types import MemberId
+from tests.elections import LONG_ELECTION_MS
 from tests.member.local_cluster import make_spec
 from tests.transport.stream_cluster import StreamCluster, address_of
+
+LONG_TIMING = Timing(heartbeat_ms=50, election_ms=LONG_ELECTION_MS)
+SHORT_TIMING = Timing(heartbeat_ms=50, election_ms=400)
+"""For tests that wait for the leader to be lost."""
 
 
 class ServedCluster(StreamCluster):
     """With `address`, where clients and Prometheus find it."""
 
     def __init__(
-        self, directory: Path, nodes: int = 3, tls: ClientTls | None = None, timing: Timing | None = None
+        self, directory: Path, nodes: int = 3, tls: ClientTls | None = None, timing: Timing = LONG_TIMING
     ) -> None:
-        super().__init__(directory, nodes, timing and make_spec(directory, nodes, timing))
+        super().__init__(directory, nodes, make_spec(directory, nodes, timing))
         self._gateway = LocalGateway(self.spec.cluster_id, self._connect, tls=tls).__enter__()
         self.server, self.address = self._gateway.server, self._gateway.address
         self.server.metrics.cluster_name = self.spec.name
@@ -38,9 +43,9 @@ class ServedCluster(StreamCluster):
         self._streams.set_addresses({one.id: address_of(self.spec, one.id) for one in self.spec.members})
         return self._streams.by_member
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, *exception: object) -> None:
         self._gateway.close(self._disconnect)
-        super().__exit__()
+        super().__exit__(*exception)
 
     async def _disconnect(self) -> None:
         self._streams.close()

@@ -15,7 +15,7 @@ from etcray.protocol.spec import ClientTls
 from etcray_storage.protocol.limits import DISK_FREE_LOW_BYTES, KIB
 from tests.examples.blocks import example
 from tests.gateway.metrics.monitoring import Prometheus
-from tests.gateway.metrics.served_cluster import ServedCluster
+from tests.gateway.metrics.served_cluster import SHORT_TIMING, ServedCluster
 from tests.gateway.tls.authority import Authority
 from tests.waiting import wait_for
 
@@ -72,7 +72,7 @@ def load(address: str) -> Iterator[None]:
 
 def test_each_fault_raises_its_alerts_and_no_others(tmp_path: Path) -> None:
     with (
-        ServedCluster(tmp_path / "cluster") as cluster,
+        ServedCluster(tmp_path / "cluster", timing=SHORT_TIMING) as cluster,
         Prometheus(tmp_path / "prometheus", cluster.address) as prometheus,
         load(cluster.address),
     ):
