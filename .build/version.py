@@ -1,4 +1,4 @@
-"""The version of a build, such as 0.3.20270108070440+g2d906fa4: the commit's time in UTC, and its hash.
+"""The version of a build, such as 0.3.20270109101221+g6536c051: the commit's time in UTC, and its hash.
 
 pip keeps an installed package unless the version differs, so every commit needs its own. The time is known in
 a shallow clone and without tags, where the number of commits is not. An sdist has its version in PKG-INFO,
@@ -12,7 +12,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-SERIES = "0.3"
+SERIES = "0.4"
 """The version that the changelog's newest section describes."""
 
 ARCHIVED = "$Format:%ct %H$"

@@ -54,7 +54,7 @@ from etcray.operations.cluster_membership import CHANGE_SECONDS, Membership, Tel
 from etcray.operations.reconfiguring import reconfigure
 from etcray.operations.restarting import restart
 from etcray.protocol.status import ClusterStatus, Death
-from etcray.runtime import ray_connection, ray_deaths, ray_protection, ray_runtime, run_file
+from etcray.runtime import ray_connection, ray_deaths, ray_runtime, run_file
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.ray_runtime import STATUS_SECONDS
 from etcray.support.job_paths import persistent_location
@@ -535,20 +535,19 @@ class Cluster(Membership, Programs):
     def restart(
         self, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent, hold_cluster_version: bool = False
     ) -> None:
-        """Do a rolling restart of all processes, for example to upgrade. `timeout` applies to each process. A
-        cluster to which etcray was shipped keeps that version. An upgrade raises the cluster version, after
-        which you cannot roll back. `hold_cluster_version` prevents that.
+        """Do a rolling restart of all processes, for example to upgrade. It begins once all members serve.
+        `timeout` applies to that wait, and to each process. A cluster to which etcray was shipped keeps that
+        version. An upgrade raises the cluster version, after which you cannot roll back.
+        `hold_cluster_version` prevents that.
 
-        Raises ClusterRunningError, and changes nothing, if the cluster's release or its cluster version is
-        too old for a rolling upgrade."""
-        status = self.status()  # raises for a release that is too old
+        Raises ClusterRunningError, and changes nothing, if the cluster's release is too old for a rolling
+        upgrade."""
+        self.status()  # raises for a release that is too old
         if environments.is_shipped(self._actors_environment()):
             tell(
                 "warning: this cluster keeps the etcray that its launch shipped; to upgrade, launch it again"
             )
         with ray_connection.calls(self._session):
-            for line in ray_protection.upgrade_warnings(status):
-                (_warn if tell is silent else tell)(line)
             restart(self, timeout, tell, holds=hold_cluster_version)
 
     # --- end ----------------------------------------------------------------------------------

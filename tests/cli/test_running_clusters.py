@@ -62,7 +62,6 @@ STATUS = ClusterStatus(
         note="",
     ),
     supervisor=SupervisorReport(process_id=8, ray_node=""),
-    is_assessed=True,
 )
 SAVED = BackupReply(
     number=1, revision=5, time_ms=1_000, size_bytes=1, written_bytes=1, directory="/saved", host="here"

@@ -30,7 +30,7 @@ def commit(repository, at):
     run(repository, "git", "add", "-A")
     run(repository, "git", *identity, "commit", "-q", "--allow-empty", "-m", at, GIT_COMMITTER_DATE=at)
     label = run(repository, "git", "rev-parse", "HEAD")[:8]
-    return Version(f"0.3.2030010203040{5 if at == FIRST else 6}+g{label}")
+    return Version(f"0.4.2030010203040{5 if at == FIRST else 6}+g{label}")
 
 
 @pytest.fixture
@@ -97,4 +97,4 @@ def test_edited_sources_and_sources_without_git_say_so(repository):
     assert built_version(repository) == Version(f"{committed}.edited") > committed
     shutil.rmtree(repository / ".git")
     os.utime(edited, (4_102_444_800, 4_102_444_800))
-    assert built_version(repository) == Version("0.3.21000101000000+nogit")
+    assert built_version(repository) == Version("0.4.21000101000000+nogit")

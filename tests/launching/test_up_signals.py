@@ -46,7 +46,6 @@ def serve(tmp_path, monkeypatch):
         def look():
             if later:
                 return later.pop(0)
-            cluster.record_at_end = run_file.read(LIVING.name)
             if end is OSError:
                 raise OSError
             signal.raise_signal(end)
@@ -72,7 +71,6 @@ def test_only_an_interrupt_stops_a_cluster_on_several_machines(serve):
         cluster = serve(hosts, [SERVING, status], end)
         is_stopped = cluster.stop.called or cluster._give_up.called
         assert is_stopped == (end == signal.SIGINT or not is_wide), (hosts, end)
-        assert cluster.record_at_end.outlives_sigterm == is_wide
         assert run_file.read(LIVING.name) == LIVING
 
 

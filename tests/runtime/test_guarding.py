@@ -1,7 +1,6 @@
 """When gateways are guarded, and when an upgrade says so."""
 
 from itertools import product
-from types import SimpleNamespace
 
 from msgspec.structs import replace
 
@@ -12,9 +11,8 @@ from etcray.protocol.spec import (
     ClientTls,
     NodePin,
     SourceSpec,
-    encode_spec,
 )
-from etcray.runtime import ray_private, ray_protection, ray_runtime
+from etcray.runtime import ray_private, ray_protection
 from etcray.testing.specs import make_spec
 
 HERE = NodePin(hostname="one", address="10.0.0.1")
@@ -44,15 +42,3 @@ def test_the_rule_for_every_ray_and_setting(tmp_path, monkeypatch):
         expected = here is not None and (token or encrypted == "1" or SOURCES[source]) and not is_opened
         assert ray_protection.is_guarded(spec) == expected
         assert bool([*ray_protection.start_notes(spec)]) == expected
-
-
-def test_only_a_restart_that_guards_open_gateways_warns(tmp_path, monkeypatch):
-    spec = with_gateways(make_spec(tmp_path, 1, DEFAULT_TIMING), HERE, [HERE], planned_for=None)
-    supervisor = SimpleNamespace(spec=SimpleNamespace(remote=lambda: encode_spec(spec)))
-    monkeypatch.delenv("RAY_USE_TLS", raising=False)
-    monkeypatch.setattr(ray_runtime, "find_actor", lambda _name: supervisor)
-    monkeypatch.setattr(ray_runtime, "wait_for", lambda asked, _seconds: asked)
-    for token, is_guarded in product((False, True), repeat=2):
-        monkeypatch.setattr(ray_private, "has_token_authentication", lambda token=token: token)
-        status = SimpleNamespace(name="c", gateways=[SimpleNamespace(phase="serving", is_guarded=is_guarded)])
-        assert bool([*ray_protection.upgrade_warnings(status)]) == (token and not is_guarded)

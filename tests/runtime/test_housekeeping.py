@@ -68,12 +68,10 @@ def test_a_process_of_an_earlier_boot_is_not_the_launcher():
     assert not msgspec.structs.replace(LIVING, boot_id="another").launcher_lives
 
 
-def test_the_released_down_sends_no_sigterm_to_a_launcher_that_would_leave_its_cluster(tmp_path, monkeypatch):
+def test_the_released_launcher_of_a_cluster_on_several_machines_is_a_command(tmp_path, monkeypatch):
     monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path))
-    for outlives in (True, False):
-        run_file.write(record := msgspec.structs.replace(LIVING, outlives_sigterm=outlives))
-        assert run_file.read("jobs") == record
-        assert msgspec.json.decode((tmp_path / "jobs.json").read_bytes())["is_command"] != outlives
+    run_file.write(msgspec.structs.replace(LIVING, is_command=False, outlives_sigterm=True))
+    assert run_file.read("jobs").is_command
 
 
 def test_the_sockets_of_a_joined_ray_stay_fresh(tmp_path, monkeypatch):

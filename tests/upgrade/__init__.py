@@ -18,8 +18,9 @@ Every release has two, which are kept for good:
 defragmented tables, a compaction, leases and a history. That of 8399d82 has a DuckDB write-ahead log and
 history parts; that of 7824fbb has users, a TLS certificate, a prefix quota, an audit log and backups; that of
 2d906fa4 also has an export, and maps, queues and the other objects of Ray programs in use (`objects`); that
-of 7ee6ab99 also has a job in files. Its `expected.json` has the responses that clients got. f40fae55 is no
-release, and has only this file: the same data at cluster version 7.
+of 7ee6ab99 also has a job in files; that of 6536c051 also has deadlines, and tasks in each state. Its
+`expected.json` has the responses that clients got. f40fae55 is no release, and has only this file: the same
+data at cluster version 7.
 
 A recorded file changes only to gain a name that the recording missed; a new release adds its own.
 """

@@ -16,8 +16,11 @@ import pytest
 from etcray import Client, Cluster
 from etcray.client import BarrierBrokenError, LockTimeoutError, Put
 from etcray.maps import MapChangedError, MapError
+from etcray_storage.protocol import deadlines
 
 YEAR_SECONDS: Final = 365 * 86_400
+LIFE_SECONDS: Final = 30 * YEAR_SECONDS
+"""A lease begins anew whenever a fixture is opened, but a deadline does not, so it has to lie far ahead."""
 PICKLED: Final = {"day": datetime.date(2020, 2, 29), "tags": {"a", "b"}, "pair": (1, b"\xff")}
 ITEMS: Final = list(range(12))
 
@@ -104,7 +107,7 @@ def _write_values(kv: Client) -> None:
     settings["model"] = {"name": "small", "layers": 4}
     settings.modify("model", lambda model: {**model, "layers": 8})
     settings["a/b ü"] = [1, None, 2.5]
-    settings.set("maintenance", True, ttl=YEAR_SECONDS)
+    settings.set("maintenance", True, ttl=LIFE_SECONDS)
     kv.dict("/pickled/", codec="pickle")["value"] = PICKLED
     kv.counter("invoices/2020%").add(41)
     state = kv.state("account")
@@ -131,6 +134,28 @@ def _write_queues(kv: Client, held: ExitStack) -> None:
     kv.queue("pickled", codec="pickle").put(PICKLED)
 
 
+def _write_expiring(kv: Client) -> None:
+    """With `_write_tasks`, this is what only the fixtures from 6536c051 on have. No limiter's window lasts
+    long enough for a fixture; `test_deadlines_format` has their format."""
+    kv.dict("/cache/").set("entry", 1, ttl=LIFE_SECONDS)
+    kv.counter("hits", ttl=LIFE_SECONDS).add(2)
+
+
+def _write_tasks(kv: Client) -> None:
+    """Leaves a task in each state in which no worker has it."""
+    with kv.queue("tasks", max_attempts=2, result_ttl=LIFE_SECONDS) as queue:
+        queue.put("a", id="done")
+        queue.get(timeout=30).ack(result={"words": 1})
+        queue.put("b", id="failed")
+        for _ in range(2):
+            queue.get(timeout=30).nack("it failed")
+        assert queue.cancel(queue.put("c", id="cancelled"))
+        queue.put("d", id="retried")
+        queue.get(timeout=30).nack("once")
+        queue.put("e", id="urgent", priority=9)
+        queue.put("f", id="delayed", delay=LIFE_SECONDS)
+
+
 @contextmanager
 def in_use(cluster: Cluster, kv: Client, directory: Path) -> Iterator[dict[str, Any]]:
     """Within the block a consumer has messages, and a lock and a permit are held. Yields what `check`
@@ -138,6 +163,8 @@ def in_use(cluster: Cluster, kv: Client, directory: Path) -> Iterator[dict[str, 
     results = _write_maps(cluster, kv)
     _write_further(cluster, kv, directory)
     _write_values(kv)
+    _write_expiring(kv)
+    _write_tasks(kv)
     kv.barrier("passed", parties=1).wait(timeout=30)
     with pytest.raises(BarrierBrokenError):
         kv.barrier("broken", parties=2).wait(timeout=0.1)
@@ -151,6 +178,7 @@ def in_use(cluster: Cluster, kv: Client, directory: Path) -> Iterator[dict[str, 
             "python": sys.version_info[:2],
             "results": results,
             "has_further": True,
+            "has_tasks": True,
             "holders": sorted(set(kv.leases()) - before),
             "fencing_token": permit.fencing_token,
         }
@@ -173,6 +201,9 @@ def check(cluster: Cluster, kv: Client, directory: Path, recorded: dict[str, Any
     _check_maps(cluster, kv, recorded)
     if recorded.get("has_further"):
         _check_further(cluster, kv, directory, recorded)
+    if recorded.get("has_tasks"):
+        _check_expiring(kv)
+        _check_tasks(kv)
 
 
 def _check_values(kv: Client) -> None:
@@ -209,6 +240,27 @@ def _check_queues(kv: Client) -> None:
         assert (stats.ready, stats.delayed, stats.active) == (0, 1, 0)
     with kv.queue("pickled", codec="pickle") as queue, queue.get(timeout=30) as message:
         assert message.value == PICKLED
+
+
+def _check_expiring(kv: Client) -> None:
+    assert kv.dict("/cache/").snapshot() == {"entry": 1}
+    assert deadlines.is_deadline(kv.get("/cache/entry").lease)
+    assert kv.counter("hits", ttl=LIFE_SECONDS).add() == 3
+
+
+def _check_tasks(kv: Client) -> None:
+    states = {"done": "done", "failed": "failed", "cancelled": "cancelled"}
+    states |= dict.fromkeys(("retried", "urgent", "delayed"), "waiting")
+    with kv.queue("tasks") as queue:
+        assert {task: queue.status(task).state for task in states} == states
+        assert queue.result("done", timeout=30) == {"words": 1}
+        (dead,) = queue.dead_letters()
+        assert (dead.value, dead.attempts, dead.error) == ("b", 2, "it failed")
+        for task, value, attempt in (("urgent", "e", 1), ("retried", "d", 2)):
+            message = queue.get(timeout=30)
+            assert (message.id, message.value, message.attempt) == (task, value, attempt)
+            message.ack(result=attempt)
+            assert queue.result(task, timeout=30) == attempt
 
 
 def _check_maps(cluster: Cluster, kv: Client, recorded: dict[str, Any]) -> None:

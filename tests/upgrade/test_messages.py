@@ -10,16 +10,12 @@ import msgspec
 import pytest
 
 from tests.upgrade.messages import describe, incompatible, spoken
-from tests.upgrade.releases import RELEASED
-
-REMOVED = ["Tuning - starved_leader_percent: int ="]
-"""It has no effect. Tuning is sent with its field names: the release uses its default, and this version
-ignores the field."""
+from tests.upgrade.releases import RELEASED, UNUSED_FIELD
 
 
 def test_messages_only_grow() -> None:
     released = Path(__file__).with_name(f"spoken_by_{RELEASED}.txt").read_text().splitlines()
-    assert incompatible(released, spoken()) == [f"changed or removed: {line}" for line in REMOVED]
+    assert incompatible([line for line in released if UNUSED_FIELD not in line], spoken()) == []
 
 
 def test_nested_messages_of_other_modules_are_listed() -> None:

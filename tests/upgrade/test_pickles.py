@@ -17,8 +17,8 @@ from tests.upgrade.pickles import ENDPOINT, fields_of, scalar_fields, sql_result
 from tests.upgrade.releases import OLDER, RELEASED
 
 RELEASES = (*OLDER, RELEASED)
-REMOVED_FIELDS = {"connections_lent", "starved_leader_percent", "gateways_in"}
-"""Options without effect."""
+REMOVED_FIELDS = {"connections_lent", "starved_leader_percent", "gateways_in", "is_assessed"}
+"""Fields without effect."""
 REMOVED_CLASSES = {"etcray.tuning.Knob"}
 """The description of a tuning parameter, which no call took or returned."""
 

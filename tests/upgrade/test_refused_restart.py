@@ -1,19 +1,18 @@
-"""`etcray restart` refuses a cluster that is too old for a rolling upgrade, before it changes anything."""
+"""Before `etcray restart` changes anything, it waits for a whole cluster, and refuses one that is too old."""
 
 import pytest
 from msgspec.structs import replace
 
-from etcray.errors import ClusterRunningError
+from etcray.errors import ClusterRunningError, NotReadyError
 from etcray.launching import finding
 from etcray.operations import restarting
 from etcray.protocol.status import encode_status
 from etcray.support import release
 from etcray_storage.protocol import versions
 from tests.cli.test_running_clusters import STATUS
+from tests.upgrade.releases import NEWEST_OLDER_VERSION as OLDER
 from tests.upgrade.releases import RELEASED_VERSION
 from tests.upgrade.test_launchers import status_with
-
-OLDER = "0.2.20270102031218+g3668e8d9"
 
 
 class ChangedError(Exception):
@@ -21,33 +20,37 @@ class ChangedError(Exception):
 
 
 class Cluster:
-    """Shows each cluster version once, and then stays at the last."""
+    """Shows each status once, and then stays at the last."""
 
     name = "c"
 
-    def __init__(self, configured, *in_use):
-        self.status = lambda: replace(
-            STATUS,
-            configured_version=configured,
-            cluster_version=left.pop(0) if len(left) > 1 else left[0],
-        )
-        left = list(in_use)
+    def __init__(self, *statuses):
+        self._left = list(statuses)
+
+    def status(self):
+        return self._left.pop(0) if len(self._left) > 1 else self._left[0]
 
     def configure(self, **_):
         raise ChangedError
 
 
-@pytest.mark.parametrize("configured", [9, versions.FLOOR])
-def test_a_cluster_version_below_the_floor_is_refused(monkeypatch, configured):
-    monkeypatch.setattr(restarting, "RAISE_SECONDS", 0.01)
-    remedies = "version 9, .* nothing was changed. .*config set --name c cluster-version=10.*down --name c"
-    with pytest.raises(ClusterRunningError, match=remedies):
-        restarting.restart(Cluster(configured, 9), 60, print, holds=True)
+WHOLE = replace(STATUS, cluster_version=versions.NEWEST)
+ELECTING = replace(WHOLE, serving=False, leader=0)
+MEMBER_DOWN = replace(WHOLE, members=(replace(WHOLE.members[0], phase="starting"),))
 
 
-def test_a_restart_may_follow_the_remedy_at_once():
+def test_a_restart_waits_out_an_election_and_the_restart_of_a_member(monkeypatch):
+    monkeypatch.setattr(restarting, "POLL_SECONDS", 0.0)
+    cluster, told = Cluster(ELECTING, ELECTING, MEMBER_DOWN, WHOLE), []
     with pytest.raises(ChangedError):
-        restarting.restart(Cluster(versions.FLOOR, 9, 9, versions.FLOOR), 60, print, holds=True)
+        restarting.restart(cluster, 60, told.append, holds=True)
+    assert told == ["waiting for the cluster to serve", f"waiting for {WHOLE.members[0].name} to serve"]
+
+
+@pytest.mark.parametrize("status", [ELECTING, MEMBER_DOWN])
+def test_a_cluster_that_does_not_become_whole_is_left_alone(status):
+    with pytest.raises(NotReadyError, match="to serve; nothing was restarted"):
+        restarting.restart(Cluster(status), 0.01, print, holds=True)
 
 
 @pytest.mark.parametrize(
@@ -60,14 +63,14 @@ def test_a_restart_may_follow_the_remedy_at_once():
     ],
 )
 def test_an_older_release_is_refused(monkeypatch, encoded):
-    monkeypatch.setattr(release, "VERSION", "0.3.20270110000000+g0123abcd")
+    monkeypatch.setattr(release, "VERSION", "0.4.20270110000000+g0123abcd")
     with pytest.raises(
         ClusterRunningError, match=r"too old .* nothing was changed. .*etcray down .*etcray up"
     ):
         finding.supported_status(STATUS.name, encoded)
 
 
-@pytest.mark.parametrize("version", [RELEASED_VERSION, "0.3.20270110000000+g0123abcd", "0.3", "unknown"])
+@pytest.mark.parametrize("version", [RELEASED_VERSION, "0.4.20270110000000+g0123abcd", "0.3", "unknown"])
 def test_the_released_version_and_those_of_unknown_age_are_accepted(monkeypatch, version):
     monkeypatch.setattr(release, "VERSION", "1")
     assert finding.supported(status_with(version, version))

@@ -32,7 +32,14 @@ from etcray.runtime import run_file, state_file
 from etcray.support.release import VERSION
 from etcray_bench import failures
 from etcray_storage.protocol import deadlines, versions
-from tests.upgrade.releases import OLDER, RELEASED, RELEASED_VERSION, declare_version
+from tests.upgrade.releases import (
+    NEWEST_OLDER_VERSION,
+    OLDER,
+    RELEASED,
+    RELEASED_CLUSTER_VERSION,
+    RELEASED_VERSION,
+    declare_version,
+)
 from tests.waiting import until_next_tick, wait_for
 
 pytestmark = pytest.mark.cluster
@@ -40,8 +47,6 @@ pytestmark = pytest.mark.cluster
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("actors/etcray", "storage/etcray_storage")
 LONG = pytest.mark.long(part="versions")
-TOLD_TO_WAIT = "Error: the cluster is not serving: see `etcray status`, and wait\n"
-"""If a member is down, the refusal names that member instead."""
 
 
 SITECUSTOMIZE = """
@@ -99,17 +104,6 @@ class Installation:
         done = self._run(*arguments)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout if "--json" in arguments else done.stdout + done.stderr
-
-    def restart(self, *options):
-        """A busy machine may cause an election at any time. `restart` then refuses to begin, changes nothing,
-        and says to wait. Any other error fails the test."""
-
-        def attempt():
-            done = self._run("restart", *options)
-            return None if done.stderr.endswith(TOLD_TO_WAIT) else done
-
-        done = wait_for(attempt, "a cluster that serves", seconds=120)
-        assert done.returncode == 0, done.stdout + done.stderr
 
     def status(self):
         return json.loads(self.etcray("status", "--json"))
@@ -249,7 +243,7 @@ def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_
             failures.kill(before["supervisor"]["process_id"])
             wait_for(lambda: "isLearner" not in listed(before), "the replacement", seconds=120)
             wait_for(lambda: len(machine.status()["members"]) == 3, "the end of the lost member")
-            machine.restart()
+            machine.etcray("restart")
             assert "/more/,/secrets/" in machine.etcray("config", "set", "history-redact=/more/")
             done = load.rounds
             wait_for(lambda: load.rounds > done + 10 or load.error, "writes after the upgrade")
@@ -278,19 +272,19 @@ def upgrade_beside_a_program(machine):
         machine.install_this_version()
         with urllib.request.urlopen(f"http://{machine.status()['endpoints'][0]}/", timeout=60) as page:
             assert b"<title>" in page.read()
-        machine.restart("--hold-cluster-version")
+        machine.etcray("restart", "--hold-cluster-version")
         printed, _ = program.communicate("go on\n", timeout=280)
     results = json.loads(re.search(r"(?m)^results (.*)", printed)[1])
     assert results == {part: [1, 2, 3, 4] for part in ("function", "model", "drain", "consumers")}
 
 
-def end_the_hold(machine, expiring):
-    """One client has seen the store lack the new commands, and the other has not."""
+def end_the_hold(machine, expiring, held):
+    """One client has used the store during the hold, and the other has not."""
     status = machine.status()
-    assert (status["cluster_version"], status["is_version_held"]) == (versions.FLOOR, True)
+    assert (status["cluster_version"], status["is_version_held"]) == (held, True)
     # Clients with the same timeout would share what they know of the store.
     with Client(status["endpoints"], timeout=60) as earlier, Client(status["endpoints"], timeout=61) as later:
-        assert expiring.use(earlier)
+        assert expiring.use(earlier) == (held < versions.DEADLINES)
         machine.etcray("config", "set", f"cluster-version={versions.NEWEST}")
         wait_for(lambda: machine.status()["cluster_version"] == versions.NEWEST, "the new cluster version")
         for _ in range(2):
@@ -324,11 +318,14 @@ def kill_the_raylet_and_wait():
 
 
 @pytest.mark.timeout(900)
-def test_the_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_load(tmp_path):
-    expiring = Expiring()
+@pytest.mark.parametrize("held", [RELEASED_CLUSTER_VERSION, pytest.param(versions.FLOOR, marks=LONG)])
+def test_the_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_load(tmp_path, held):
+    expiring, has_leases = Expiring(), held < versions.DEADLINES
     machine, released = Installation(tmp_path), check_out(tmp_path / "released", RELEASED)
     machine.install(*released, version=RELEASED_VERSION)
     up = "up", "--detach", f"--data-dir={tmp_path}/data", "--listen=127.0.0.1:0", "--gateways=2"
+    if held < RELEASED_CLUSTER_VERSION:
+        up += f"--cluster-version={held}", "--hold-cluster-version"
     machine.etcray(*up, "--audit=16M", "--max-txn-ops=77", f"--backup-dir={tmp_path}/backups")
     try:
         with Load(machine.status_once_started()["endpoints"]) as load:
@@ -339,27 +336,27 @@ def test_the_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_
             actors = (*after["members"], *after["gateways"], after["history"])
             assert {(one["restarts"], one["version"]) for one in actors} == {(1, VERSION)}
             assert "/a/,/b/" in machine.etcray("config", "set", "history-redact=/b/")
-            assert (after["cluster_version"], after["supported_version"]) == (versions.FLOOR, versions.NEWEST)
+            assert (after["cluster_version"], after["supported_version"]) == (held, versions.NEWEST)
             with Client(after["endpoints"], timeout=60) as kv:
-                assert expiring.use(kv)
+                assert expiring.use(kv) == has_leases
 
         kill_the_raylet_and_wait()
 
         with Load(endpoints := machine.status_once_started()["endpoints"], load.rounds) as load:
             machine.install(*released, version=RELEASED_VERSION)
-            machine.restart()
+            machine.etcray("restart")
             wait_for_the_launcher(RELEASED_VERSION)
             assert "/a/,/b/,/c/" in machine.etcray("config", "set", "history-redact=/c/")
         spec = state_file.load(tmp_path / "data" / "rolling", "rolling")
         assert (spec.client_api.max_txn_ops, spec.history.audit_bytes) == (77, 16 << 20)
         with Client(endpoints, timeout=60) as kv:
             assert kv.get("counter").version == load.rounds > 10
-            assert expiring.use(kv)
+            assert expiring.use(kv) == has_leases
 
         with Load(endpoints, load.rounds):
             machine.install_this_version()
-            machine.restart()
-            end_the_hold(machine, expiring)
+            machine.etcray("restart")
+            end_the_hold(machine, expiring, held)
     finally:
         machine.etcray("down")
 
@@ -368,7 +365,7 @@ def test_the_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_
 @pytest.mark.timeout(600)
 def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path):
     machine = Installation(tmp_path)
-    machine.install(*check_out(tmp_path / "released", OLDER[-1]), version="0.2.20270102031218+g3668e8d9")
+    machine.install(*check_out(tmp_path / "released", OLDER[-1]), version=NEWEST_OLDER_VERSION)
     up = ("up", "--detach", "--nodes=1", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0")
     machine.etcray(*up)
     try:

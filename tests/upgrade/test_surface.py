@@ -7,17 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.upgrade.releases import RELEASED
+from tests.upgrade.releases import RELEASED, UNUSED_FIELD
 from tests.upgrade.surface import REQUIRED, surface
-
-NEVER_PICKLED = {"etcray.addons.following:SourceThread"}
-"""`sent` finds more names than are sent. The history's actor only returns this class to its own service."""
-
-CHANGED_DEFAULTS = {
-    "etcray.Cluster.launch(history=True)",
-    "etcray.config.options.LaunchOptions(bump_revision=0)",
-}
-"""Defaults that were unsafe. The changelog has an upgrade step for each."""
 
 
 def recorded(kind):
@@ -32,7 +23,7 @@ def offered() -> set[str]:
 def test_everything_that_the_release_offered_is_there(offered: set[str]) -> None:
     released = recorded("offered")
     assert len(released) > 1_000
-    gone = {line for line in released - offered - CHANGED_DEFAULTS if not line.startswith(REQUIRED)}
+    gone = {line for line in released - offered if not line.startswith(REQUIRED) and UNUSED_FIELD not in line}
     assert not gone, f"{len(gone)} that programs may use: {sorted(gone)[:20]}"
 
 
@@ -46,5 +37,5 @@ def test_no_call_has_to_say_more_than_before(offered: set[str]) -> None:
 def test_a_worker_has_every_name_that_the_release_sends() -> None:
     names = recorded("sent")
     assert len(names) > 100
-    for module, name in (line.split(":") for line in sorted(names - NEVER_PICKLED)):
+    for module, name in (line.split(":") for line in sorted(names)):
         assert hasattr(import_module(module), name), f"{module}:{name}"

@@ -148,8 +148,6 @@ class ChangeCursor:
         """Call this with each result, before `add`. False if the result has to be dropped: it comes from a
         restored cluster, and the position has gone back to the revision of the restore. Raises
         HistoryChangedError if changes after that revision have been taken."""
-        if not lineage.cluster_id:  # an earlier etcray
-            return True
         if not self.lineage.cluster_id and (ancestor := lineage.skipping(self._relied_on)):
             raise _changed_error(
                 ancestor.cluster_id or "from before a restore", lineage.cluster_id, ancestor.revision

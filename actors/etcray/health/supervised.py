@@ -107,7 +107,6 @@ def conclude(status: ClusterStatus, found: Iterable[Condition]) -> ClusterStatus
     return replace(
         status,
         conditions=conditions,
-        is_assessed=True,
         # Silent members still count with their last status, which may name a leader.
         leader=status.leader if first(kinds.NO_QUORUM) is None else NOBODY,
         serving=status.serving and first(kinds.NO_QUORUM, kinds.STARTING) is None,

@@ -123,10 +123,6 @@ class HistoryActor:
         """Return once this copy applies that version of the log's settings."""
         self._service.control.read_settings(version)
 
-    def configure(self, spec: bytes) -> None:
-        """A supervisor of 7ee6ab99 calls this in place of `read_settings` until it has read the log."""
-        self.read_settings(decode_spec(spec).settings_version)
-
     def set_peers(self, peers: dict[str, Any], is_active: bool, is_one_starting: bool) -> None:
         """Set the handles of the other running copies, by name, and whether this copy is active."""
         before, self._peers = self._peers, {}

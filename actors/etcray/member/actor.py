@@ -120,10 +120,6 @@ class MemberActor:
         """Keep what the next start needs before it has a quorum."""
         self._member.store_hints(decode(hints, type=Hints), decode(overrides, type=Overrides))
 
-    def configure(self, spec: bytes) -> None:
-        """A supervisor of 7ee6ab99 calls this in place of `set_overrides` until it has read the log."""
-        self._member.set_overrides(decode_spec(spec).overrides)
-
     def member_died(self, member: int) -> None:
         """The supervisor saw a member's process end."""
         self._member.member_died(MemberId(member))

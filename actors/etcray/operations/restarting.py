@@ -10,11 +10,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final, Protocol
 
 from etcray.config.options import raise_warning
-from etcray.errors import ClusterError, ClusterRunningError, NotReadyError
+from etcray.errors import ClusterError, NotReadyError
 from etcray.operations import launchers
 from etcray.protocol.spec import (
     gateway_actor_name,
@@ -30,8 +29,6 @@ from etcray_storage.protocol import versions
 POLL_SECONDS: Final = 0.2
 STOP_SECONDS: Final = 15.0
 """How long an actor may take to stop cleanly."""
-RAISE_SECONDS: Final = 5.0
-"""How long the status may take to show a cluster version that was just configured."""
 LAG_MAX: Final = 100
 """A member counts as caught up if it lags by at most this many entries. Under load some are always in
 flight."""
@@ -51,12 +48,10 @@ class Cluster(Protocol):
 
 
 def restart(cluster: Cluster, seconds: float, report: Callable[[str], None], *, holds: bool = False) -> None:
-    """Restart each process in turn; this needs a connection to Ray. Raises NotReadyError if one does not
-    serve again within `seconds`, and leaves the rest running. With `holds`, the supervisor does not raise the
-    cluster version."""
-    status = cluster.status()
-    _check(status)
-    status = _at_floor(cluster, status)
+    """Restart each process in turn; this needs a connection to Ray. Raises NotReadyError if the cluster is
+    not whole within `seconds`, or if a process does not serve again within that time, and leaves the rest
+    running. With `holds`, the supervisor does not raise the cluster version."""
+    status = _wait_until_whole(cluster, seconds, report)
     raises = not holds and not status.is_version_held and status.cluster_version < versions.NEWEST
     if raises:
         report(raise_warning(status.cluster_version))
@@ -68,9 +63,7 @@ def restart(cluster: Cluster, seconds: float, report: Callable[[str], None], *, 
     _wait(cluster, "the supervisor", seconds, lambda now: now.supervisor.process_id not in (0, before))
     members = sorted(status.members, key=lambda member: member.id == status.leader)
     for member in members:
-        now = _wait(
-            cluster, "the cluster", seconds, lambda now: now.serving and all(map(_is_there, now.members))
-        )
+        now = _wait(cluster, "the cluster", seconds, lambda now: not _missing(now))
         if member.id == now.leader and len(members) > 1:
             others = [one for one in now.members if one.id != member.id and not one.learner]
             if others:
@@ -96,29 +89,25 @@ def restart(cluster: Cluster, seconds: float, report: Callable[[str], None], *, 
         report(f"warning: {launchers.condition_of(launcher).text}")
 
 
-def _check(status: ClusterStatus) -> None:
-    """Refuse while a member is down, because restarting another could lose the quorum."""
-    away = [member.name for member in status.members if not _is_there(member)]
-    if away or not status.serving:
-        raise NotReadyError(
-            f"{', '.join(away) or 'the cluster'} is not serving: see `etcray status`, and wait"
-        )
+def _missing(status: ClusterStatus) -> str:
+    """Name what does not serve. The result is empty if a member can be restarted without losing a quorum."""
+    away = ", ".join(member.name for member in status.members if not _is_there(member))
+    return away or ("" if status.serving else "the cluster")
 
 
-def _at_floor(cluster: Cluster, status: ClusterStatus) -> ClusterStatus:
-    """Refuse below the cluster version at which this release serves. Returns the current status."""
-    floor = versions.FLOOR
-    if status.cluster_version < floor <= status.configured_version:  # the user has just raised it
-        with suppress(NotReadyError):
-            status = _wait(cluster, "the cluster", RAISE_SECONDS, lambda now: now.cluster_version >= floor)
-    if status.cluster_version < floor:
-        raise ClusterRunningError(
-            f"cluster {cluster.name!r} is at cluster version {status.cluster_version}, and a rolling upgrade "
-            f"needs {floor}; nothing was changed. Run `etcray config set --name {cluster.name} "
-            f"cluster-version={floor}`, which ends the chance of a rollback to releases that lack that "
-            f"version, and repeat `etcray restart`. Or run `etcray down --name {cluster.name}`, then "
-            "`etcray up` with its usual options"
-        )
+def _wait_until_whole(cluster: Cluster, seconds: float, report: Callable[[str], None]) -> ClusterStatus:
+    """Wait out an election, or the restart of a member."""
+    deadline, told = time.monotonic() + seconds, ""
+    while missing := _missing(status := cluster.status()):
+        if time.monotonic() >= deadline:
+            raise NotReadyError(
+                f"waited {seconds:.0f} s for {missing} to serve; nothing was restarted. See `etcray status "
+                f"--name {cluster.name}`"
+            )
+        if missing != told:
+            report(f"waiting for {missing} to serve")
+            told = missing
+        time.sleep(POLL_SECONDS)
     return status
 
 

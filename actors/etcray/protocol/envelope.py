@@ -43,7 +43,7 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A gateway has just polled the sender because the leader does not answer it. See `member.watchdog`."""
     cpu_delay_seconds: float = inf
     sent_at: float = 0.0
-    """These two are unused. 7ee6ab99 sends and decodes them by position, so new fields come after them."""
+    """These two are unused. 6536c051 sends and decodes them by position, so new fields come after them."""
 
 
 class StreamChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -251,8 +251,6 @@ class ClusterStatus(msgspec.Struct, metaclass=UpdatesKeywords, frozen=True, kw_o
     conditions: tuple[Condition, ...] = ()
     """Everything that is wrong or cannot be checked, the worst first. `ready`, `is_history_down`, `leftovers`
     and the warnings above repeat some of them."""
-    is_assessed: bool = False
-    """True in every supervisor's status. Without it, commands of 7ee6ab99 would ignore `conditions`."""
     is_version_held: bool = False
     """The cluster version is not raised after an upgrade."""
     launch_changes: tuple[str, ...] = ()
@@ -263,6 +261,7 @@ class ClusterStatus(msgspec.Struct, metaclass=UpdatesKeywords, frozen=True, kw_o
     @staticmethod
     def _update(keywords: dict[str, Any]) -> None:
         keywords.setdefault("serving", keywords.get("ready"))  # 8399d82 had one field for both
+        keywords.pop("is_assessed", None)
 
     @property
     def healthy(self) -> bool:

@@ -13,8 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
-from etcray.protocol.spec import ClusterSpec, decode_spec, supervisor_actor_name
-from etcray.protocol.status import ClusterStatus
+from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import ray_private, ray_runtime
 from etcray.runtime.ray_connection import RaySession
 from etcray.support.own_address import is_loopback
@@ -56,19 +55,6 @@ def start_notes(spec: ClusterSpec) -> Iterator[str]:
         yield (
             "unless authentication is enabled, the gateways serve only the machines of this Ray cluster. "
             f"{_REMEDY}"
-        )
-
-
-def upgrade_warnings(status: ClusterStatus) -> Iterator[str]:
-    """A warning if a restart will guard gateways that are open now."""
-    if all(gateway.is_guarded for gateway in status.gateways if gateway.phase == "serving"):
-        return
-    supervisor = ray_runtime.find_actor(supervisor_actor_name(status.name))
-    asked = [] if supervisor is None else [supervisor.spec.remote()]
-    if any(is_guarded(decode_spec(one)) for one in ray_runtime.wait_for(asked, ray_runtime.STATUS_SECONDS)):
-        yield (
-            "warning: unless authentication is enabled, this upgrade shuts out clients, probes and "
-            f"monitoring on machines that are not nodes of this Ray cluster. {_REMEDY}"
         )
 
 

@@ -58,8 +58,7 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
     version: str = ""
     """The launcher's version of etcray."""
     outlives_sigterm: bool = False
-    """SIGTERM ends the command, but not its cluster. The file then has `is_command` false, so that `down` of
-    release 7ee6ab99, which would send that signal and report success, stops the cluster through Ray."""
+    """Only 6536c051 sets this. It stands for `is_command`, which that release then writes as false."""
 
     @property
     def is_from_this_boot(self) -> bool:
@@ -152,8 +151,7 @@ def write(record: RunRecord, directory: Path | None = None) -> None:
         if _is_foreign(path):
             raise OptionsError(f"{path} was not written by etcray: move it, or set ETCRAY_RUN_DIR")
         temporary = directory / f".{record.name}.{os.getpid()}.{threading.get_ident()}"
-        stored = msgspec.structs.replace(record, is_command=record.is_command and not record.outlives_sigterm)
-        content = msgspec.json.format(msgspec.json.encode(stored), indent=2)
+        content = msgspec.json.format(msgspec.json.encode(record), indent=2)
         replace_file(path, content, temporary, durable=False)
     except OSError as error:
         raise OptionsError(f"cannot write to {directory}: {error.strerror}. {_CHOOSE}") from error

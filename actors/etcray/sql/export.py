@@ -231,10 +231,10 @@ class Export:
         directory, (lineage, permissions) = self._directory, self._source
         state = directory.state
         if directory.files:
-            known = state.lineage if lineage.cluster_id else None  # an earlier etcray names no cluster
+            known = state.lineage
             if why := self._why_foreign(known) or self._why_different(gaps, is_known=known is not None):
                 raise other_content(directory.path, f" ({why})")
-        if lineage.cluster_id and (state.lineage, state.permissions) != self._source:
+        if (state.lineage, state.permissions) != self._source:
             state.lineage, state.permissions = lineage, permissions
             directory.save_state()
 
@@ -419,7 +419,7 @@ def _gaps_in(tables: pa.Table) -> list[Gap]:
 
 def _source_of(answer: Answer) -> _Source:
     metadata = answer.arrow().schema.metadata or {}
-    lineage = msgspec.json.decode(metadata.get(LINEAGE, b"{}"), type=Lineage)
+    lineage = msgspec.json.decode(metadata[LINEAGE], type=Lineage)
     return _Source(lineage, metadata.get(PERMISSIONS, b"").decode())
 
 

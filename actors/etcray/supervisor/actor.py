@@ -114,6 +114,10 @@ class Supervisor:
         """The current `ClusterSpec`, encoded."""
         return encode_spec(self._spec_store.spec)
 
+    def is_stopping(self) -> bool:
+        """Whether `stop` has been called."""
+        return self._stopping.is_set()
+
     def change_settings(self, options: str, seconds: float) -> tuple[list[str], str]:
         """Apply the result of `config.settings.encode_changes`. Returns a line for each changed setting once
         that is committed and every serving actor has it; otherwise the problem. Idempotent."""

@@ -6,8 +6,8 @@ import re
 from importlib import metadata
 from typing import Final
 
-OLDEST_PEER: Final = (0, 2, 20270105212654)
-"""The version of 7ee6ab99, the oldest release whose processes may run beside this one's."""
+OLDEST_PEER: Final = (0, 3, 20270109101221)
+"""The version of 6536c051, the oldest release whose processes may run beside this one's."""
 _NUMBERS: Final = re.compile(r"(\d+)\.(\d+)\.(\d{14})\b")
 
 

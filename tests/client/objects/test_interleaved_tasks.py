@@ -75,25 +75,24 @@ class Scenario:
             self.ids.update({number: f"task/{number}" for number in range(first, first + 3)})
 
     def consume(self, context, items, calls, consumers):
-        is_new, layout = items is queue_items, items.Layout(b"/q/")
+        layout = items.Layout(b"/q/")
         consumer = consumers.Consumer(layout, TTL, ATTEMPTS, None)
         while len(self.answers) < COUNT:
             holder, deliveries = yield from consumer.get(context, context.random.randint(1, 3), 0.3)
             for one in deliveries:
                 fate, number, name = context.random.random(), int(bytes(one.item.value)), name_in(one.key)
                 yield Pause(context.random.choice([0, 0.05]))
-                writes = [Put(b"/done/%d" % number, "new" if is_new else "released")]
+                writes = [Put(b"/done/%d" % number, "new" if items is queue_items else "released")]
                 if fate < 0.1:
                     self.world.expire(holder.lease)
                     yield Pause(context.random.choice([0, 2]))
-                elif fate < 0.15 and is_new:
+                elif fate < 0.15:
                     yield from consumer.close(context)
                 if 0.2 < fate < 0.45:
-                    failure = layout.after_failure(name if is_new else one.key, one.item, "no", None)
-                    writes = failure if is_new else [Put(*failure)]
-                elif is_new and fate > 0.9:
+                    writes = layout.after_failure(name, one.item, "no", None)
+                elif fate > 0.9:
                     writes = layout.after_release(name, one.item)
-                elif is_new:
+                else:
                     writes += layout.after_success(name, one.item, new_item(number, "json"))
                 with suppress(FencedError):
                     yield from calls.settle(context, layout, [one], writes, [])
@@ -143,7 +142,7 @@ def test_every_item_ends_in_exactly_one_state(kv, seed, released):
             status = yield from queue_status.status(context, scenario.layout, "json", scenario.ids[number])
             done = kv.get(f"/done/{number}")
             assert (status.state, done and done.version) == (state, 1 if state == "done" else None)
-            assert status.result == (number if done and done.text == "new" else None)
+            assert status.result == (number if done else None)
 
     world.invariant = scenario.check
     world.run(kill_sometimes)

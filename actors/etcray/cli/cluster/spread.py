@@ -7,15 +7,10 @@ error in it.
 
 from __future__ import annotations
 
-from contextlib import suppress
-
-import msgspec
-
 from etcray.cluster import Cluster
-from etcray.errors import OptionsError
 from etcray.launching import ray_client
 from etcray.protocol.status import ClusterStatus
-from etcray.runtime import ray_connection, ray_runtime, run_file
+from etcray.runtime import ray_connection, ray_runtime
 
 
 class Spread:
@@ -31,32 +26,16 @@ class Spread:
     def look_at_ray(self) -> None:
         session = self._cluster._session
         if ray_client.is_used(session.address):
-            self._widen()
+            self.is_wide = True
         elif not session.is_own:
             with ray_connection.calls(session):
                 own, nodes = ray_runtime.own_address(), ray_runtime.living_nodes()
             self._local_nodes = {node["NodeID"] for node in nodes if node["NodeManagerAddress"] == own}
             if len(self._local_nodes) < len(nodes):
-                self._widen()
+                self.is_wide = True
 
     def look_at(self, status: ClusterStatus) -> None:
         """A node that has joined since counts as another machine."""
         nodes = {actor.ray_node for actor in status.actors if actor.ray_node}
-        if self._local_nodes and not self.is_wide and nodes - self._local_nodes:
-            self._widen()
-
-    def forget(self) -> None:
-        """Restore the run record for the next launcher, which may be of another release."""
-        if self.is_wide:
-            self._record(outlives_sigterm=False)
-
-    def _widen(self) -> None:
-        self.is_wide = True
-        self._record(outlives_sigterm=True)
-
-    def _record(self, *, outlives_sigterm: bool) -> None:
-        launched = self._cluster._launched
-        assert launched is not None, "this command has launched it"
-        launched.record = msgspec.structs.replace(launched.record, outlives_sigterm=outlives_sigterm)
-        with suppress(OptionsError):  # a full disk must not end the cluster
-            run_file.write(launched.record)
+        if self._local_nodes and nodes - self._local_nodes:
+            self.is_wide = True

@@ -250,7 +250,6 @@ def _serve(options: LaunchOptions, around: _Surroundings, *, resumes: bool) -> R
         has_failed = not signals.came
         raise
     finally:
-        spread.forget()
         if died is not None:
             systemd.status(f"Ray's {died.process} died")
             screen.step(f"warning: Ray's {died.process} died; stopping the cluster to start it again")

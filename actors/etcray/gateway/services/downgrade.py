@@ -1,8 +1,8 @@
 """Maintenance.Downgrade: validates a downgrade request, but never downgrades.
 
 etcd downgrades by one minor release at a time. The target version is checked as in etcd, with the same
-errors. etcray has no earlier release to go back to, so the downgrade itself is refused. Instead, an earlier
-release of etcd can restore a snapshot.
+errors. The downgrade itself is refused, because these are etcd's version numbers: etcray is rolled back with
+`etcray restart`, and an earlier release of etcd can restore a snapshot.
 """
 
 from __future__ import annotations

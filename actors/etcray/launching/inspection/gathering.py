@@ -87,7 +87,7 @@ def with_supervisor(facts: Facts) -> Facts:
     """Needs a connection to Ray. Raises ClusterRunningError if the cluster runs a release that is too old."""
     running = Running(facts.running.record)
     if (supervisor := find_supervisor(facts.options.name)) is not None:
-        # The supervisor has no method for this, and one of the previous release may be running.
+        # A supervisor of 6536c051 lacks the method `is_stopping`, and a call of it would kill that actor.
         call = supervisor.__ray_call__.remote(
             lambda actor: (actor.spec(), actor._stopping.is_set(), actor.status())
         )

@@ -55,8 +55,7 @@ class Values:
         """This worker's hashes of the globals that it has loaded, where they are not the driver's."""
         # A module may be installed on this node.
         loaded = [place for place in self.digests if sources.is_users(sys.modules.get(place[0]))]
-        # A driver that has run since before an upgrade sends hashes of another kind.
-        found = _settings_in([place for place in loaded if type(self.digests[place]) is list], self.state)
+        found = _settings_in(loaded, self.state)
         return {place: own for place, own in found.items() if own != self.digests[place]}
 
     def verify(self) -> None:
