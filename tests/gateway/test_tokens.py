@@ -23,6 +23,7 @@ from etcray_bench.etcd import EtcdCluster
 from tests.etcd_tools import require_etcd
 from tests.gateway.json_calls import post
 from tests.gateway.serving import ServingGateway
+from tests.gateway.tls.authority import openssl
 
 SECRET = bytes(range(32))
 CLAIM = Claim("ann", 7, 1_700_000_000)
@@ -95,22 +96,17 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     }.items():
         made[name] = folder / f"{name}.pem"
         made[f"{name}.pub"] = folder / f"{name}.pub"
-        subprocess.run(
-            ["openssl", "genpkey", "-algorithm", *options, "-out", made[name]],
-            check=True,
-            capture_output=True,
-        )
-        subprocess.run(
-            ["openssl", "pkey", "-in", made[name], "-pubout", "-out", made[f"{name}.pub"]], check=True
-        )
+        openssl("genpkey", "-algorithm", *options, "-out", made[name])
+        openssl("pkey", "-in", made[name], "-pubout", "-out", made[f"{name}.pub"])
         made[f"{name}.crt"] = folder / f"{name}.crt"
         certificate = ["-x509", "-new", "-subj", "/CN=tokens", "-out", made[f"{name}.crt"]]
-        subprocess.run(["openssl", "req", "-key", made[name], *certificate], check=True)
+        openssl("req", "-key", made[name], *certificate)
     made["secret"] = folder / "secret"
     made["secret"].write_bytes(SECRET)
     return made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "key"),
     [("RS256", "rsa"), ("PS384", "rsa"), ("ES256", "ec"), ("EdDSA", "ed"), ("HS256", "secret")],

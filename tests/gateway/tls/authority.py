@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import NamedTuple
+
+import pytest
 
 HERE = "DNS:localhost,IP:127.0.0.1"
 IS_CA = "basicConstraints=critical,CA:TRUE"
@@ -19,7 +22,9 @@ class Identity(NamedTuple):
 
 
 def openssl(*arguments: str | Path) -> None:
-    """Raises CalledProcessError, with its output."""
+    """Raises CalledProcessError, with its output. Skips the test if there is no openssl."""
+    if shutil.which("openssl") is None:
+        pytest.skip("no openssl on PATH")
     subprocess.run(["openssl", *map(str, arguments)], check=True, capture_output=True)
 
 
