@@ -18,6 +18,8 @@ from etcray.operations.recovery import Recovery
 from etcray.runtime import run_file
 from tests.manual.commands import all_commands, is_group
 
+pytestmark = pytest.mark.slow
+
 ENDLESS = (
     *("watch k", "watch --interactive", "lock k", "elect k me", "elect k --listen", "lease keep-alive 1"),
     *("top", "logs --follow --name=c"),

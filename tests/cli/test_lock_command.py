@@ -16,7 +16,10 @@ import pytest
 from etcray.client import Client
 from etcray.testing import LocalServer
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="orphans are adopted only on Linux")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="orphans are adopted only on Linux"),
+]
 
 FAMILY = """
 sleep 60 & echo $!

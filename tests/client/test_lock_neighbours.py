@@ -21,6 +21,7 @@ def add_neighbours(kv: Client, draw: random.Random, lease: int) -> None:
     kv.txn().then(*(Put(f"data/{name}", "x", lease=draw.choice([0, lease])) for name in chosen)).commit()
 
 
+@pytest.mark.slow
 def test_only_contenders_count(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(recipes, "PAGE_KEYS", 7)
     lease = client.lease(60)

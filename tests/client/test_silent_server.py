@@ -7,6 +7,8 @@ import pytest
 
 from etcray.client import AsyncClient, Client, EtcrayError
 
+pytestmark = pytest.mark.slow
+
 
 def get(endpoint):
     with Client(endpoint, timeout=1.5) as client:

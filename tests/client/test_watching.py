@@ -83,6 +83,7 @@ ACTIONS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(actions=ACTIONS, starts=st.tuples(st.integers(2, 8), st.integers(2, 8), st.integers(2, 8)))
 def test_every_event_arrives_once_and_in_order_whatever_breaks(

@@ -136,6 +136,7 @@ def test_a_bad_file_is_refused_with_what_is_wrong(
         options(f"--config-file={file}")
 
 
+@pytest.mark.slow
 def test_no_two_spellings_of_an_option_lose_a_value(tmp_path: Path) -> None:
     file = tmp_path / "etcd.yaml"
     values = ("http://127.0.0.1:1", "http://127.0.0.1:2")

@@ -64,6 +64,7 @@ def advice_in(error):
     return re.findall(r"write '(.*?)'", error)
 
 
+@pytest.mark.slow
 @FEW
 @given(PLAIN_PREFIXES, st.sampled_from([",", ", ", " , ", "\n", ",\r\n", ",\u00a0"]))
 def test_space_around_items_is_not_part_of_them(prefixes, separator):
@@ -73,6 +74,7 @@ def test_space_around_items_is_not_part_of_them(prefixes, separator):
     assert meaning("quota-prefix", quotas) == tuple((prefix, 1024) for prefix in meant)
 
 
+@pytest.mark.slow
 @FEW
 @given(
     PLAIN_PREFIXES,

@@ -117,6 +117,7 @@ def test_merged_messages_are_the_answer_of_range(store: Streaming) -> None:
     assert succeeded > STREAMS // 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [0, 1, 9, 10, 11, 29, 30, 31, MANY_KEYS - 1, MANY_KEYS, MANY_KEYS + 1])
 def test_pages_are_disjoint_and_only_the_last_has_a_header(store: Streaming, limit: int) -> None:
     request = RangeRequest(key=b"many/", range_end=b"many0", limit=limit)

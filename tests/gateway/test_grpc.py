@@ -81,6 +81,7 @@ def test_request_over_the_message_limit_is_refused_by_the_transport(shared_gatew
     assert text == f"grpc: received message larger than max ({size} vs. {limits.GRPC_RECEIVE_BYTES_MAX})"
 
 
+@pytest.mark.slow
 def test_largest_request_is_taken_and_a_large_answer_arrives_whole(shared_gateway: ServingGateway) -> None:
     around = rpc.PutRequest(key=b"large/0", value=b"x" * limits.REQUEST_BYTES_MAX).ByteSize()
     value = b"x" * (2 * limits.REQUEST_BYTES_MAX - around)

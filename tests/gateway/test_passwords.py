@@ -27,6 +27,8 @@ from etcray_storage.protocol.commands import Credentials
 from tests.this_thread import patch_in_this_thread
 from tests.waiting import wait_for_async
 
+pytestmark = pytest.mark.slow
+
 CHEAP = 4
 NOBODY = Credentials(True, False, False, b"", 0, 1, b"secret")
 

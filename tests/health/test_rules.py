@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -26,6 +27,7 @@ def names(conditions):
     return [one.name for one in conditions]
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(SOME_KINDS, st.integers(0, 700), st.integers(0, 2**40)), max_size=8))
 def test_a_condition_dates_from_the_start_of_its_unbroken_run_whatever_the_wall_clock_does(steps):
     timeline, now, begun = Timeline(), 0, {}

@@ -50,6 +50,7 @@ def erased_rows(rows, is_gone):
     return [row._replace(value=None) if not row.tombstone and is_gone(row) else row for row in rows]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_exactly_the_past_values_in_the_range_are_removed(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(parts, "HISTORY_ROW_GROUP_ROWS", 7)

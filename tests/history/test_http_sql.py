@@ -30,6 +30,8 @@ from tests.history.local_history import ServiceChannel, Workload, serving_histor
 from tests.member.local_cluster import LocalCluster
 from tests.waiting import wait_for, wait_for_async
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HistoryService]:
@@ -71,7 +73,6 @@ def ask(gateway: ServingGateway, query: str, **fields: Any) -> Any:
     return json.loads(data)
 
 
-@pytest.mark.slow
 def test_an_answer_has_the_revision_the_columns_and_the_rows(gateway: ServingGateway) -> None:
     answer = ask(gateway, "SELECT key_text, mod_revision, value FROM history ORDER BY mod_revision")
     assert answer["revision"] == 4
@@ -87,7 +88,6 @@ def test_an_answer_has_the_revision_the_columns_and_the_rows(gateway: ServingGat
     assert answer["elapsed_ms"] > 0
 
 
-@pytest.mark.slow
 def test_parameters_are_bound_by_position_or_by_name(gateway: ServingGateway) -> None:
     query = "SELECT mod_revision FROM history WHERE key_text = {} AND mod_revision > {}"
     assert ask(gateway, query.format("?", "?"), parameters=["/a", 2])["rows"] == [[4]]
@@ -219,7 +219,6 @@ def test_numbers_that_json_would_change_are_texts() -> None:
 # --- the client -----------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_a_result_can_be_had_in_every_form(gateway: ServingGateway) -> None:
     with Client(gateway.address) as client:
         result = client.sql("SELECT key_text, mod_revision AS revision FROM history ORDER BY 2")
@@ -282,7 +281,6 @@ def test_a_gateway_that_is_gone_is_passed_over(gateway: ServingGateway) -> None:
         client.sql("SELECT 1")
 
 
-@pytest.mark.slow
 def test_a_cancelled_task_cancels_the_query(gateway: ServingGateway, history: HistoryService) -> None:
     async def run() -> None:
         async with AsyncClient(gateway.address) as client:

@@ -173,6 +173,7 @@ def test_a_time_before_the_restore_of_a_snapshot_warns(with_gap, monkeypatch):
         assert warning_of(ask(with_gap, sql, after)) == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_a_skipped_revision_has_no_state_but_an_unused_one_has(tmp_path, seed):
     choose, model, store = random.Random(seed), Model(), open_store(tmp_path)

@@ -77,6 +77,7 @@ def test_payloads_are_fetched_only_if_read_and_are_bounded(served, monkeypatch: 
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sight", [{"readable": [(b"\0", b"")]}, {"is_as_last_heard": True}])
 def test_only_root_may_read_a_log(served, sight: dict) -> None:
     """Not even a user who may read every key: payloads hold password hashes."""

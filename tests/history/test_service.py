@@ -18,6 +18,8 @@ from tests.history.local_history import Workload, ask_sql, rows_from, serving_hi
 from tests.member.local_cluster import STEADY, LocalCluster
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
@@ -39,7 +41,6 @@ def service(
         yield opened
 
 
-@pytest.mark.slow
 def test_a_fresh_query_sees_every_write_that_was_answered_before_it(
     service: HistoryService, workload: Workload
 ) -> None:
@@ -50,7 +51,6 @@ def test_a_fresh_query_sees_every_write_that_was_answered_before_it(
         assert rows_from(service, "SELECT max(mod_revision) FROM history") == [(workload.model.revision,)]
 
 
-@pytest.mark.slow
 def test_a_stale_query_names_the_revision_that_it_saw(service: HistoryService, workload: Workload) -> None:
     workload.run(5)
     reply = ask_sql(service, "SELECT coalesce(max(mod_revision), 1) FROM history", stale=True)
@@ -60,7 +60,6 @@ def test_a_stale_query_names_the_revision_that_it_saw(service: HistoryService, w
     assert seen[0] <= reply.revision <= workload.model.revision
 
 
-@pytest.mark.slow
 def test_the_state_at_any_revision_is_what_it_was(service: HistoryService, workload: Workload) -> None:
     workload.run(100)
     for revision in range(2, workload.model.revision + 1, 17):
@@ -148,7 +147,6 @@ def test_a_directory_that_cannot_be_had_is_an_operating_error(tmp_path: Path, cl
         pass
 
 
-@pytest.mark.slow
 def test_without_a_leader_only_stale_queries_are_answered(tmp_path: Path) -> None:
     with (
         LocalCluster(tmp_path / "members", nodes=3) as cluster,
@@ -182,7 +180,6 @@ def test_without_a_leader_only_stale_queries_are_answered(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("damage", ["tail", "manifest", "everything"])
-@pytest.mark.slow
 def test_a_damaged_store_is_filled_again_from_the_members(tmp_path: Path, damage: str) -> None:
     directory = tmp_path / "history"
     query = (
@@ -203,7 +200,6 @@ def test_a_damaged_store_is_filled_again_from_the_members(tmp_path: Path, damage
             assert rows_from(service, query) == before
 
 
-@pytest.mark.slow
 def test_a_part_that_a_query_finds_damaged_is_filled_again_from_the_members(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -248,7 +244,6 @@ def test_the_status_tells_how_far_it_is(
     assert status.query_count > 0
 
 
-@pytest.mark.slow
 def test_writers_and_readers_at_once_never_see_less_than_they_wrote(tmp_path: Path) -> None:
     with (
         LocalCluster(tmp_path / "members", nodes=3, timing=STEADY) as cluster,

@@ -235,6 +235,7 @@ def test_a_stopped_clock_warns_and_recovers_at_the_next_version(tmp_path: Path, 
         assert as_of(store, stopped_ms)[1]
 
 
+@pytest.mark.slow
 def test_a_query_warns_if_it_depends_on_wrong_times(tmp_path: Path, wall: WallClock) -> None:
     world = World()
     for error_ms in (0, YEAR, 0):

@@ -126,6 +126,7 @@ with detaching.reporting() as parent:
 ENDED = "the background process ended with exit code"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "code", "error", "copied"),
     [

@@ -28,6 +28,8 @@ from tests.client.objects.inline import InlinePool, InlinePrograms
 from tests.maps import recorded
 from tests.maps.describing import described
 
+pytestmark = pytest.mark.slow
+
 WIDENS_TO_JSON = pytest.mark.filterwarnings("ignore:.*as JSON text:RuntimeWarning")
 
 
@@ -301,7 +303,6 @@ def test_the_items_of_a_slow_source_are_computed_as_they_come(jobs, monkeypatch)
     assert len(list(jobs.imap(computed.append, source(), name="j", version=1))) == 5
 
 
-@pytest.mark.slow
 def test_the_items_of_a_lost_or_damaged_file_are_computed_again(jobs, tmp_path, monkeypatch):
     def compute(**options):
         return jobs.map(str, range(6), name="j", storage=tmp_path, **options)
@@ -362,7 +363,6 @@ def test_the_url_of_a_file_has_no_credentials(folder, shown):
     assert folders.location(folder, "x.parquet") == f"{shown}/x.parquet"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [3_000, 40_000])
 def test_a_job_stops_before_it_fills_the_store_and_goes_on_in_files(jobs, local, tmp_path, monkeypatch, size):
     def used():

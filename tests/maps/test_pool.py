@@ -5,11 +5,14 @@ from contextlib import nullcontext, suppress
 from types import SimpleNamespace
 from unittest import mock
 
+import pytest
 from ray import exceptions
 
 from etcray.maps import MapError
 from etcray.maps.workers.actor import Stopped
 from etcray.maps.workers.pool import Pool, RayAccess
+
+pytestmark = pytest.mark.slow
 
 
 def ray_with(states):

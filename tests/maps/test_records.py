@@ -13,6 +13,8 @@ from tests.client.objects.inline import InlinePool, InlinePrograms
 from tests.client.objects.interleaving import World
 from tests.suites import seeds
 
+pytestmark = pytest.mark.slow
+
 DEFINITION = records.Definition(format=2, function="f", codec="json")
 RESULTS = b"/etcray/maps/j/results/"
 IDS = {

@@ -28,6 +28,8 @@ from etcray_storage.protocol.commands import CommandKind, ReadKind, encode_batch
 from tests.member.test_values import OLD, SESSION, all_opened, command, started
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):

@@ -19,6 +19,8 @@ from tests.member.member_process import MemberProcess
 from tests.storage.duckdb_files import cut_in_half, open_elsewhere
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 SESSION = 41
 
 
@@ -38,7 +40,6 @@ def the_file(directory: Path, pattern: str) -> Path:
     return file
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("part", ["log/*.journal", "tables/*.duckdb"])
 def test_a_damaged_member_is_refused_for_ever_and_replaced_by_a_new_one(tmp_path: Path, part: str) -> None:
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
@@ -76,7 +77,6 @@ def test_a_file_that_lost_its_second_half_is_damage_whatever_notices_it(tmp_path
             cluster.start(member.id)
 
 
-@pytest.mark.slow
 def test_a_member_whose_files_somebody_reads_opens_when_he_is_gone(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, nodes=1, timing=Timing(heartbeat_ms=30, election_ms=100)) as cluster:
         cluster.open_session(SESSION)
@@ -90,7 +90,6 @@ def test_a_member_whose_files_somebody_reads_opens_when_he_is_gone(tmp_path: Pat
         assert cluster.get(b"key") == b"value"
 
 
-@pytest.mark.slow
 def test_a_running_member_finds_damage_by_itself_and_ends(tmp_path: Path) -> None:
     spec = make_spec(tmp_path, 1, Timing(heartbeat_ms=30, election_ms=100))
     directory = tmp_path / "m1"

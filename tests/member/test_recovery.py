@@ -13,6 +13,8 @@ from etcray_storage.log import Log, Record
 from etcray_storage.protocol.types import NOBODY, Entry, EntryKind, HardState, Index
 from tests.member.local_cluster import LocalCluster, put_batch
 
+pytestmark = pytest.mark.slow
+
 SESSION = 5
 
 
@@ -43,7 +45,6 @@ def test_tables_that_are_behind_the_log_are_brought_up_to_it(tmp_path: Path) -> 
         assert cluster.get(b"key") == b"value"
 
 
-@pytest.mark.slow
 def test_a_member_without_a_leader_serves_no_older_state_than_before(tmp_path: Path) -> None:
     """Its tables lack what came since their last flush. The log knows it, and no other member is there."""
     cluster = LocalCluster(tmp_path)
@@ -69,7 +70,6 @@ def test_a_member_without_a_leader_serves_no_older_state_than_before(tmp_path: P
 
 @pytest.mark.parametrize("further", [0, 50])
 @pytest.mark.parametrize("knows_the_term", [True, False])
-@pytest.mark.slow
 def test_tables_with_an_entry_that_the_log_does_not_have_begin_it_anew(
     tmp_path: Path, further: int, knows_the_term: bool
 ) -> None:

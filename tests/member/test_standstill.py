@@ -53,6 +53,7 @@ def test_a_jump_is_one_tick() -> None:
     assert machine.run(5.0) == pytest.approx(before + TICK + 5.0)
 
 
+@pytest.mark.slow
 @given(st.lists(st.floats(0.0, 10.0)))
 def test_it_goes_on_by_at_most_a_tick_at_each_look_and_never_back(gaps: list[float]) -> None:
     machine = Machine()

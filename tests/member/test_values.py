@@ -37,6 +37,8 @@ from etcray_storage.protocol.commands import Batch, CommandKind
 from tests.member.local_cluster import STEADY, LocalCluster, put_batch
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 SESSION = 7
 OLD = b"old" * 100
 
@@ -63,7 +65,6 @@ def command(sequence, kind, request):
     return Batch(SESSION, sequence, 0, bytes([kind]), [request.SerializeToString()])
 
 
-@pytest.mark.slow
 def test_only_the_member_that_responds_reads_a_previous_value(tmp_path):
     with started(tmp_path, 3) as cluster:
         batch = command(2, CommandKind.PUT, PutRequest(key=b"a", value=b"new", prev_kv=True))
@@ -133,7 +134,6 @@ def test_a_failed_read_stops_the_member(tmp_path, monkeypatch, error, stops_with
     assert {type(failure) for failure in failures} == {stops_with}
 
 
-@pytest.mark.slow
 def test_a_pin_keeps_compacted_rows_until_it_is_released(tmp_path):
     with started(tmp_path, 1) as cluster:
         (opened,) = all_opened(cluster)
@@ -158,7 +158,6 @@ def test_apply_waits_for_the_tables_instead_of_filling_the_memory(tmp_path, monk
             assert opened.applier.machine.unflushed_bytes < 3_000_000
 
 
-@pytest.mark.slow
 def test_writes_during_a_snapshot_do_not_make_another_one_necessary(tmp_path, monkeypatch):
     monkeypatch.setattr(storage, "LOG_CATCH_UP_ENTRIES", 2)
     exported, may_send = [], threading.Event()

@@ -6,6 +6,8 @@ import pytest
 
 from .cluster import ELECTION_S, HEARTBEAT_S, Cluster
 
+pytestmark = pytest.mark.slow
+
 
 def load(cluster, rng, sync_seconds, seconds):
     """Proposes at random times. Each disk writes all that waits, in one sync of its own duration."""

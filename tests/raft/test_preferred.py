@@ -113,6 +113,7 @@ def answered_at_once(cluster: Cluster, far: set[int], requests: int, is_read: bo
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_read", [False, True], ids=["writes", "reads"])
 @pytest.mark.parametrize(("voters", "far"), [(3, {2}), (5, {2, 4})])
 def test_far_followers_do_not_slow_a_near_majority(voters: int, far: set[int], is_read: bool) -> None:

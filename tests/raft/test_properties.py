@@ -28,6 +28,8 @@ from etcray_storage.protocol.types import Entry, EntryKind, Index, MemberId, Mem
 from .build import entry
 from .cluster import Cluster, Disk, decode_messages, encode_messages
 
+pytestmark = pytest.mark.slow
+
 
 @given(st.lists(st.integers(0, 20), min_size=1, max_size=7))
 def test_reached_by_majority_is_the_largest_number_that_enough_have_reached(values: list[int]) -> None:
@@ -145,7 +147,6 @@ messages: st.SearchStrategy[Message] = st.one_of(
 )
 
 
-@pytest.mark.slow
 @given(st.lists(messages, max_size=4))
 def test_messages_survive_the_wire(batch: list[Message]) -> None:
     assert decode_messages(encode_messages(batch)) == batch
@@ -153,7 +154,6 @@ def test_messages_survive_the_wire(batch: list[Message]) -> None:
 
 @settings(max_examples=300)
 @given(st.lists(messages, min_size=1, max_size=8), st.booleans(), st.integers(0, 3))
-@pytest.mark.slow
 def test_nothing_that_a_peer_sends_stops_a_member(batch: list[Message], leads: bool, rounds: int) -> None:
     """F7: absurd terms, indexes far ahead, gaps, contradictions: no assertion, and all invariants."""
     cluster = Cluster()

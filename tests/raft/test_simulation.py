@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from .simulate import run_seed
+
+pytestmark = pytest.mark.slow
 
 
 def test_random_schedule_is_safe_and_heals(simulation_seeds: range) -> None:

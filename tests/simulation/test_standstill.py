@@ -7,6 +7,8 @@ import pytest
 from tests.simulation.profiles import Profile
 from tests.simulation.simulation import run_seed
 
+pytestmark = pytest.mark.slow
+
 STANDSTILLS = Profile(
     "standstills",
     clock_rates=(0.9, 1.0, 1.1),

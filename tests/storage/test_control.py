@@ -1,6 +1,7 @@
 """The control records: the rules of their changes, and their place in the state machine."""
 
 import msgspec
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,6 +21,8 @@ from etcray_storage.protocol.control import (
 )
 from tests.cluster.test_launch_checks import make_spec
 from tests.storage.machine_driver import MachineDriver
+
+pytestmark = pytest.mark.slow
 
 KEYS = st.sampled_from([b"/a", b"/b", b"/c"])
 ERASURES = st.builds(

@@ -48,6 +48,7 @@ def test_what_would_wait_says_for_what() -> None:
     assert forecast_for(model.facts(), Resize(3)).steps == ("Then the change waits: member3 is not serving.",)
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.data())
 def test_a_forecast_ends_as_the_change_does(data: st.DataObject) -> None:

@@ -27,6 +27,8 @@ from etcray.supervisor.spec_store import SpecStore
 from etcray_storage.revisions.extents import EVERYTHING, Extent, continues
 from tests.member.local_cluster import make_spec
 
+pytestmark = pytest.mark.slow
+
 A, B, C = "history", "history-2", "history-3"
 
 

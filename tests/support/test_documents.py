@@ -28,6 +28,7 @@ YAML_PAIRS = [
 ]
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.sampled_from(JSON_PAIRS + YAML_PAIRS), VALUES, VALUES, AROUND, st.booleans())
 def test_two_values_for_a_key_are_refused_at_any_depth(form, first, second, around, is_same):

@@ -38,6 +38,7 @@ def pasted(shell, commands, directory):
     return [[next(words) for _ in range(int(count))] for count in words]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", SHELLS)
 def test_a_word_arrives_unchanged(shell, tmp_path):
     words = list(generated(1))
@@ -46,6 +47,7 @@ def test_a_word_arrives_unchanged(shell, tmp_path):
     assert not any("`" in command for command in commands)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", SHELLS)
 def test_an_undo_command_names_the_same_prefix_cluster_and_user(shell, tmp_path):
     group = typer.main.get_command(app).get_command(None, "history")

@@ -145,6 +145,7 @@ def test_sql_without_the_history_names_the_option(etcray_server):
         etcray_server.client().sql("SELECT 1")
 
 
+@pytest.mark.slow
 def test_the_history_has_every_write_at_once_outlasts_a_compaction_and_leaves_nothing(nothing_is_left):
     children = set(descendants(os.getpid()))
     with LocalServer(history=True) as store:

@@ -41,6 +41,7 @@ def test_memory_that_was_held_or_freed_before_the_block_does_not_count() -> None
         assert held
 
 
+@pytest.mark.slow
 def test_memory_that_is_freed_within_the_block_counts_also_below_an_earlier_peak() -> None:
     def touch(mib):
         with mmap.mmap(-1, mib * MIB) as pages:  # malloc could reuse pages that are resident already

@@ -58,6 +58,7 @@ def put_some(cluster):
     assert cluster.wait_until_equal() == {b"key": b"20"}
 
 
+@pytest.mark.slow
 def test_an_ack_is_the_return_value_of_its_append(tmp_path, monkeypatch, acks):
     monkeypatch.setattr("etcray.member.consensus.exchange.WRITE_SECONDS_MAX", 60.0)
     with LocalCluster(tmp_path, timing=PATIENT) as cluster:

@@ -122,6 +122,7 @@ def wait_for_value(link, key, value):
     wait_for(has_it, "the value at this member")
 
 
+@pytest.mark.slow
 def test_a_call_reaches_the_member_that_is_meant(links):
     assert [status(link).member for link in links.values()] == list(links)
     assert all(link.is_local() for link in links.values())
@@ -181,6 +182,7 @@ def test_a_closed_link_calls_nobody(members, links):
         asyncio.run(call_closed())
 
 
+@pytest.mark.slow
 def test_calls_to_an_ended_member_fail_and_reach_its_next_process(members, links):
     member, link = next(iter(links.items()))
     before = status(link).incarnation

@@ -35,6 +35,8 @@ from tests.waiting import wait_for
 
 from .stream_cluster import StreamCluster, address_of, calls_of, make_stream_spec
 
+pytestmark = pytest.mark.slow
+
 PATIENT = Timing(heartbeat_ms=30, election_ms=20_000)
 
 
@@ -51,7 +53,6 @@ def test_what_is_put_reaches_all_members_and_survives_a_restart_of_each(tmp_path
         assert cluster.get(b"key") == b"3"
 
 
-@pytest.mark.slow
 def test_a_member_is_added_promoted_and_removed(tmp_path: Path) -> None:
     """The removed one is told so, by streams of members that do not listen to it any more."""
     with StreamCluster(tmp_path) as cluster:
@@ -68,7 +69,6 @@ def test_a_member_is_added_promoted_and_removed(tmp_path: Path) -> None:
         assert cluster.wait_until_equal() == {b"key": b"again"}
 
 
-@pytest.mark.slow
 def test_a_member_that_was_removed_while_it_was_away_is_told_when_it_comes_back(tmp_path: Path) -> None:
     with StreamCluster(tmp_path) as cluster:
         cluster.open_session(1)
@@ -79,7 +79,6 @@ def test_a_member_that_was_removed_while_it_was_away_is_told_when_it_comes_back(
         wait_for(lambda: cluster.board.members[gone].status().removed or None, "word of its removal")
 
 
-@pytest.mark.slow
 def test_a_member_that_lags_far_behind_gets_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -151,7 +150,6 @@ def test_a_leader_whose_log_hangs_still_hears_every_follower(tmp_path, monkeypat
         assert cluster.wait_until_equal() == {b"key": b"2"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_leader_steps_down_while_large_batches_wait_their_turn(tmp_path, seed):
     rng = random.Random(seed)
@@ -394,7 +392,6 @@ def test_members_on_other_hosts_are_reached_by_tcp(tmp_path: Path) -> None:
 # --- processes that end, and that are paused --------------------------------------------------
 
 
-@pytest.mark.slow
 def test_writes_go_on_when_the_leaders_process_is_killed_or_paused(tmp_path: Path) -> None:
     spec = make_stream_spec(tmp_path)
     ways = {member.id: calls_of(spec, member.id) for member in spec.members}

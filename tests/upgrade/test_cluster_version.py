@@ -19,6 +19,8 @@ from tests.gateway.local_member import LocalMember
 from tests.member.local_cluster import LocalCluster, make_spec, put_batch
 from tests.storage.machine_driver import MachineDriver
 
+pytestmark = pytest.mark.slow
+
 FIRST = Upkeep(cluster_version=versions.FIRST)
 NEWEST = Upkeep(cluster_version=versions.NEWEST)
 TWO = msgspec.msgpack.encode(2)
@@ -34,7 +36,6 @@ def test_the_first_version_has_exactly_the_commands_of_the_release():
     assert set(versions.commands_of(versions.NEWEST)) == set(CommandKind)
 
 
-@pytest.mark.slow
 def test_above_the_floor_the_version_rises_only_when_every_member_supports_it(tmp_path, monkeypatch):
     old_names, envelope, floor = {"m3"}, Fence.envelope, versions.FLOOR
 

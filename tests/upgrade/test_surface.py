@@ -10,6 +10,8 @@ import pytest
 from tests.upgrade.releases import RELEASED, UNUSED_FIELD
 from tests.upgrade.surface import REQUIRED, surface
 
+pytestmark = pytest.mark.slow
+
 
 def recorded(kind):
     return set(Path(__file__).with_name(f"{kind}_by_{RELEASED}.txt").read_text().splitlines())

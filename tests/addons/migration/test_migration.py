@@ -40,6 +40,8 @@ from tests.storage.bbolt.etcd_files import Tool, each_tool
 from tests.storage.bbolt.states import Endpoint, live
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def source() -> Iterator[Client]:
@@ -182,7 +184,6 @@ def test_a_revision_above_the_request_limit_is_split(etcd: Client, target: Clien
         watch.next_batch(30)
 
 
-@pytest.mark.slow
 def test_an_oversized_value_is_named(etcd: Client, target: Client) -> None:
     refusal = pytest.raises(CommandFailedError, match="key 'huge' has a value of 3,000,000 bytes")
     fill(etcd)
@@ -218,7 +219,6 @@ def test_a_gap_above_the_limit_is_refused_unless_lower_revisions_are_allowed(
     assert all(target.get(pair.key).mod_revision >= pair.mod_revision for pair in source.get_prefix(""))
 
 
-@pytest.mark.slow
 def test_the_revision_options_reach_the_migration(source: Client, target: Client) -> None:
     fill(source)
     command = [sys.executable, "-m", "etcray.cli", "migrate", "--once", "--json", "--max-revision-gap=4"]
@@ -424,7 +424,6 @@ def test_an_unreachable_source_is_named(source: Client, target: Client) -> None:
             run(nobody, target, overwrite=False, once=True, as_json=False)
 
 
-@pytest.mark.slow
 def test_real_members_keep_a_lease_that_they_had_before(source: Client, tmp_path: Path) -> None:
     """As after a restore: the target has the key and its lease, whose owner renews it only at the source."""
     with ServedCluster(tmp_path) as cluster, Client(cluster.address, timeout=30) as target:
@@ -446,7 +445,6 @@ def test_real_members_keep_a_lease_that_they_had_before(source: Client, tmp_path
         assert_identical(source, target)
 
 
-@pytest.mark.slow
 @each_tool()
 def test_a_target_from_a_snapshot_gets_the_same_history(tool: Tool, tmp_path: Path) -> None:
     """Both sides are etcd, with authentication enabled."""
@@ -477,7 +475,6 @@ def test_a_target_from_a_snapshot_gets_the_same_history(tool: Tool, tmp_path: Pa
                 assert_identical(source, target)
 
 
-@pytest.mark.slow
 def test_only_the_source_ends_entries_with_a_ttl_until_the_migration_has_ended() -> None:
     with (
         LocalServer() as old,

@@ -9,12 +9,13 @@ from psycopg.types import TypeInfo
 from etcray_storage.addons.postgres import catalog as postgres_catalog
 from etcray_storage.query.views import schema
 
+pytestmark = pytest.mark.slow
+
 
 def rows(port, command):
     return [line.split("|") for line in port.psql("-Atq", "-c", command).splitlines()]
 
 
-@pytest.mark.slow
 def test_psql_lists_and_describes(port):
     assert {row[1]: row[-1] for row in rows(port, "\\dt+")} == schema.TABLES
     assert [row[1] for row in rows(port, "\\d")] == sorted(schema.TABLES)
@@ -30,7 +31,6 @@ def test_psql_lists_and_describes(port):
     assert rows(port, "\\dv") == rows(port, "\\di") == []
 
 
-@pytest.mark.slow
 def test_the_catalog_gives_the_types_that_results_have(connection):
     sql = """SELECT relname, array_agg(atttypid ORDER BY attnum) FROM pg_catalog.pg_attribute
         JOIN pg_class c ON c.oid = attrelid GROUP BY relname"""
@@ -55,7 +55,6 @@ def test_drivers_learn_about_the_session_and_about_types(connection):
     ]
 
 
-@pytest.mark.slow
 def test_queries_of_the_kinds_that_grafana_sends(connection):
     def ask(sql):
         return connection.execute(sql).fetchall()

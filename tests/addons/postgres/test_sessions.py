@@ -19,6 +19,8 @@ from tests.gateway.serving import ServingGateway
 from tests.history.endless import ENDLESS
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 def test_psql_runs_several_statements_of_one_string(port):
     script = "SELECT ';' AS a; /* ; */ SET application_name = 'x;'; SHOW application_name; SELECT $$;$$;;"

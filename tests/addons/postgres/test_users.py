@@ -17,6 +17,8 @@ from tests.storage.query import test_readable as readable
 from tests.storage.query.test_readable import stores  # noqa: F401
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def port(served):  # noqa: F811
@@ -30,7 +32,6 @@ def root(served):  # noqa: F811
         yield client
 
 
-@pytest.mark.slow
 def test_a_user_sees_only_the_keys_that_they_may_read(port, root):
     sql = "SELECT DISTINCT key_text FROM history ORDER BY 1"
     tables = "SELECT count(*) FROM pg_class WHERE relname = 'requests'"
@@ -97,7 +98,6 @@ def enable_authentication(client):
     client.auth.enable()
 
 
-@pytest.mark.slow
 def test_nothing_tells_of_keys_that_the_user_may_not_read(stores):  # noqa: F811
     """Two stores differ only in such keys, and give the same answers and errors."""
 
@@ -152,7 +152,6 @@ def test_a_cluster_with_tls_requires_it(authority):
         assert port.psql("-At", "-c", "SHOW TimeZone", **verified) == "UTC\n"
 
 
-@pytest.mark.slow
 def test_a_certificate_logs_in_the_user_that_it_names(authority, stores):  # noqa: F811
     server, ann, ca = authority.issue("own"), authority.issue("ann"), str(authority.cert)
     tls = ClientTls(cert_file=server.cert, key_file=server.key, trusted_ca_file=ca, client_cert_auth=True)

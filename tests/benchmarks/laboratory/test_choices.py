@@ -101,6 +101,7 @@ def test_words_are_those_that_an_experiment_knows() -> None:
         parse_settings(find("history-rebuild"), ["files=maybe"])
 
 
+@pytest.mark.slow
 def test_every_option_of_the_cluster_and_the_load_is_a_variable() -> None:
     shown = set(CliRunner().invoke(experiment_app, ["variables"]).output.split())
     options = {row.keyword for row in OPTIONS.values()}

@@ -24,6 +24,8 @@ from etcray_bench.results.reading import read_runs
 from etcray_bench.results.records import RoleUse
 from tests.benchmarks.laboratory.synthetic import killed, point, repeated, run_of, sample, write_run
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = Settings(seconds=5.0, warmup_seconds=1.0, repetitions=2)
 
 
@@ -72,7 +74,6 @@ OPTIONS = st.fixed_dictionaries(
 )
 
 
-@pytest.mark.slow
 @given(st.lists(OPTIONS, min_size=4, max_size=4))
 def test_every_condition_of_every_point_can_be_read_from_the_report(options):
     points = [{"a": a, "b": b} for a in "xy" for b in "xy"]
@@ -102,7 +103,6 @@ def test_an_interval_that_says_nothing_has_no_digits():
     assert interval(estimate([-1, 900])) == "-5,275 to 6,174"
 
 
-@pytest.mark.slow
 def test_no_table_has_an_empty_column_or_grows_with_measures_and_roles():
     roles = {name: RoleUse(processes=1, cpu_seconds=1.0, resident_bytes=2**20) for name in "abcdef"}
     samples = [replace(one, roles=roles, figures=dict.fromkeys("uvw", 1.0)) for one in repeated(100)]

@@ -111,6 +111,7 @@ def test_own_measures_are_plotted_even_under_the_name_of_a_built_in_experiment()
     )
 
 
+@pytest.mark.slow
 def test_many_comparisons_are_counted_and_many_panels_are_limited() -> None:
     points = grid(a=(1, 2), b=range(8), c=range(PANELS_MAX + 2))
     charts = charts_of(run_of(points, lambda each: repeated(100 * each["a"] if each["b"] else 100)))

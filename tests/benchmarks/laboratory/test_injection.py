@@ -133,6 +133,7 @@ def test_a_stuck_thread_stops_alone_and_its_process_can_be_killed(start: Start) 
         child.process.wait(SECONDS_MAX)
 
 
+@pytest.mark.slow
 def test_a_partition_holds_old_and_new_connections_of_one_direction(tmp_path: Path, start: Start) -> None:
     caller, callee = start(), start()
     assert caller.ask(f"ping(old := dial({callee.port}))") == "1"

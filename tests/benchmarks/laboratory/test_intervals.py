@@ -29,6 +29,7 @@ def draw(rng, centre, count, size, noise="log-normal"):
     return [centre * NOISES[noise](rng, size) for _ in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [2, 3, 5, 15])
 def test_the_interval_of_a_mean_covers_95_percent(count) -> None:
     def covers(rng):

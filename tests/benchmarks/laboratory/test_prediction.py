@@ -50,6 +50,7 @@ def test_a_write_waits_for_each_step_in_turn(transport):
     assert read.latency_ms_p50 == pytest.approx(10 + 3, rel=0.01), "the leader and a follower, in parallel"
 
 
+@pytest.mark.slow
 def test_learners_take_a_share_of_the_relays_work():
     costs = costs_of(leader=Cost(read_batch=0.001))
 

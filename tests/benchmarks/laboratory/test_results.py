@@ -16,13 +16,14 @@ from etcray_bench.results.schema import SCHEMA_VERSION
 from etcray_bench.results.store import ResultsError, ResultsWriter
 from tests.benchmarks.laboratory.synthetic import ENVIRONMENT, killed, plan, point, sample, write_run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
     return tmp_path / "results.duckdb"
 
 
-@pytest.mark.slow
 def test_what_is_written_is_read_back(path: Path) -> None:
     asked = plan("clients", {"workload": ("put",), "clients": (1, 64)}, etcd="3.5", quick=True)
     writer = ResultsWriter.begin(path, asked, ENVIRONMENT)
@@ -53,7 +54,6 @@ def test_any_tool_that_knows_duckdb_can_ask_the_file(path: Path) -> None:
     assert rows == [(1, "etcray", 200.0, 2), (8, "etcray", 200.0, 2)]
 
 
-@pytest.mark.slow
 def test_a_run_that_was_not_finished_is_gone_on_with(path: Path) -> None:
     asked = plan("clients", {"clients": (1, 8)})
     first = ResultsWriter.begin(path, asked, ENVIRONMENT)
@@ -72,7 +72,6 @@ def test_a_run_that_was_not_finished_is_gone_on_with(path: Path) -> None:
     assert not ResultsWriter.begin(path, asked, ENVIRONMENT).is_resumed, "a finished run is over"
 
 
-@pytest.mark.slow
 def test_repetitions_are_stored_one_by_one_and_resumed(path: Path) -> None:
     asked, one, other = plan("clients", {"clients": (1, 8)}), {"clients": 1}, {"clients": 8}
     first = ResultsWriter.begin(path, asked, ENVIRONMENT)
@@ -127,7 +126,6 @@ def test_files_that_are_something_else_are_refused(path: Path, tmp_path: Path) -
         assert connection.execute("SHOW TABLES").fetchall() == [("mine",)]
 
 
-@pytest.mark.slow
 def test_the_newest_run_of_each_experiment_is_shown_or_the_one_that_is_named(path: Path) -> None:
     write_run(path, "clients", [{"clients": 1}], lambda each: [sample(100)])
     write_run(path, "members", [{"members": 1}], lambda each: [sample(300)])
@@ -142,7 +140,6 @@ def test_the_newest_run_of_each_experiment_is_shown_or_the_one_that_is_named(pat
     assert parse_source("a#b.duckdb") == (Path("a#b.duckdb"), None)
 
 
-@pytest.mark.slow
 def test_two_sweeps_may_write_to_one_file(path: Path) -> None:
     writers = [ResultsWriter.begin(path, plan(name, {"clients": (1,)}), ENVIRONMENT) for name in "ab"]
 

@@ -58,6 +58,7 @@ def test_each_row_can_be_chosen_by_its_name():
     assert not [name for name in ROWS if "," in name]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_async", [False, True])
 def test_a_row_serves_both_clients_and_is_checked(etcray_server, tmp_path, monkeypatch, is_async):
     monkeypatch.setattr(timing, "IDLE_SECONDS", 0.001)

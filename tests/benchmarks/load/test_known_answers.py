@@ -9,6 +9,8 @@ from etcray.client import Client
 from etcray_bench.load import Load, run_load, show
 from tests.benchmarks.load.stand_in import Server, measured
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def check(capsys):

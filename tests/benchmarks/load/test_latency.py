@@ -25,6 +25,8 @@ from etcray_bench.load.run import prepare, run_part
 from etcray_bench.load.tally import EXACT_BELOW, Counts, Tally
 from tests.gateway.serving import ServingGateway
 
+pytestmark = pytest.mark.slow
+
 
 def counted(latencies: list[float]) -> Counts:
     tally = Tally()
@@ -174,7 +176,6 @@ def test_an_alarm_rings_when_it_was_set_for_not_before() -> None:
     assert all(late >= 0 for late in asyncio.run(run()))
 
 
-@pytest.mark.slow
 def test_a_pause_of_the_server_is_in_every_latency_that_it_delayed(gateway: ServingGateway) -> None:
     """One client at 200/s; the server stops for a second. The client has one request under way then, which
     is all that a measurement from the sending notices: coordinated omission. The two hundred that should

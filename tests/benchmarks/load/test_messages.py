@@ -76,6 +76,7 @@ def test_transactions_are_what_protobuf_would_have_made() -> None:
         assert rpc_pb2.TxnRequest.FromString(messages.guarded(GET.key, revision, made)) == wanted
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=200)
 @given(
     st.integers(min_value=0, max_value=KEYS_MAX),

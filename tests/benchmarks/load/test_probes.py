@@ -46,6 +46,7 @@ def test_a_pause_is_measured_to_two_ticks_even_if_it_outlasts_the_measured_time(
     assert seconds <= pause.seconds <= seconds + 2.1 * WRITE_TICK_SECONDS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("manner", MANNERS)
 def test_a_pause_that_does_not_end_is_a_lower_bound(manner):
     figures = probed(pausing(2, 1_000, manner)).as_figure("pause_ms")

@@ -28,6 +28,7 @@ def response(watch_id: int, *events: tuple[int, bytes, bytes]) -> bytes:
     ).SerializeToString()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("watchers_per_stream", [1, 7])
 def test_every_watcher_gets_every_event(server: str, watchers_per_stream: int) -> None:
     load = Load(

@@ -11,6 +11,8 @@ from etcray.client import AsyncClient, Client, FencedError, NotFoundError, Put, 
 from etcray.client.objects import queue_consumer
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 def run(kv, program):
     async def main():

@@ -16,6 +16,8 @@ from etcray.client.objects import codecs
 from etcray.client.objects.errors import CodecError
 from etcray.testing import LocalServer
 
+pytestmark = pytest.mark.slow
+
 
 def command_in(error: CodecError) -> str:
     return error.message[error.message.index(": etcray ") + 2 :]

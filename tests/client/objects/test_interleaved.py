@@ -23,7 +23,7 @@ from tests.suites import seeds
 TTL = 3_600
 """Leases end when the test says so."""
 
-pytestmark = pytest.mark.parametrize("seed", seeds(5, long=25))
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("seed", seeds(5, long=25))]
 
 
 def test_a_counter_hands_out_each_number_once(kv, seed):
@@ -228,7 +228,6 @@ def test_participants_of_a_barrier_agree_on_every_round(kv, seed, is_deadly):
     assert world.now < WAIT_SECONDS_MAX
 
 
-@pytest.mark.slow
 def test_each_item_of_a_queue_is_committed_once(kv, seed):
     world, layout, count = World(kv, seed, faults=0.2), Layout(b"/q/"), 48
 
@@ -287,7 +286,6 @@ def test_each_item_of_a_queue_is_committed_once(kv, seed):
     assert {times for key, times in acked.items() if key.startswith(b"/done/")} == {1}
 
 
-@pytest.mark.slow
 def test_a_crawl_adds_each_page_once(kv, seed):
     world, layout, count, added = World(kv, seed, faults=0.2), Layout(b"/q/"), 30, []
 

@@ -108,6 +108,7 @@ def test_a_waiter_takes_one_watch_and_one_request_more(kv, sent, takes, kind):
     assert len(sent) == 1 + 2 * 4, sent
 
 
+@pytest.mark.slow
 def test_dictionaries_counters_and_states(kv, takes):
     entries, many = kv.dict("/d/"), {f"{n:04}": n for n in range(1_001)}
     takes(1, entries.set, "k", 1)
@@ -207,6 +208,7 @@ def test_long_waits_for_a_queue_read_seldom_and_end_at_once(local):
         assert seconds < world.now - began < seconds + 0.1
 
 
+@pytest.mark.slow
 def test_competing_consumers_seldom_claim_twice(local):
     world, layout = World(local, 0, faults=0), Layout(steps.object_prefix("queues", "q"))
 

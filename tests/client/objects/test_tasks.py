@@ -184,6 +184,7 @@ def test_one_seen_item_can_be_forgotten(kv):
     ]
 
 
+@pytest.mark.slow
 @given(st.text(min_size=1, max_size=60), st.integers(0, 9))
 def test_a_name_keeps_its_id_and_its_priority(item_id, priority):
     plain = queue_items.stamp(17 * 10**17) + b"-00ff"

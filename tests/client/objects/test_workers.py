@@ -16,6 +16,8 @@ from etcray.client.workers import worker as workers
 from etcray_storage.errors import Code
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
@@ -197,7 +199,6 @@ else:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["blocking", "async"])
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_stops_a_worker_in_order(timed, kind, number):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from etcray.gateway.grpc.tally import ALL_TIMED, TIMED_EVERY, Tally
 from etcray.member.member import Member
 from etcray.protocol.counts import MemberCounts
@@ -19,6 +21,7 @@ def counts_of(member: Member) -> MemberCounts:
     return counts
 
 
+@pytest.mark.slow
 def test_failed_calls_to_a_peer_are_counted_by_the_caller(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         cluster.open_session(SESSION)

@@ -21,6 +21,8 @@ from tests.member.local_cluster import STEADY
 from tests.recorded import answers_of_etcd
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ServedCluster]:
@@ -175,7 +177,6 @@ def test_names_mean_what_they_mean_at_etcd(cluster: ServedCluster) -> None:
         assert ours[name][:known] == theirs[name][:known], name
 
 
-@pytest.mark.slow
 def test_etcdctl_reads_how_much_memory_a_load_takes(tmp_path: Path) -> None:
     program = require_etcdctl()
     with ServedCluster(tmp_path, 1) as cluster:  # the least load that it knows are 10,000 puts

@@ -31,6 +31,7 @@ def ask(cluster: ServedCluster, method: str, path: str, body: object = None) -> 
         connection.close()
 
 
+@pytest.mark.slow
 def test_one_look_has_members_gateways_and_who_leads(
     cluster: ServedCluster, supervisor: PlanningSupervisor
 ) -> None:

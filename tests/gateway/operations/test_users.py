@@ -15,6 +15,8 @@ from tests.addons.console.browser import Browser
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.gateway.operations.planning_supervisor import PlanningSupervisor
 
+pytestmark = pytest.mark.slow
+
 PASSWORD = "open sesame"
 
 
@@ -65,7 +67,6 @@ def test_the_state_is_for_users_and_all_else_for_root(guarded: ServedCluster) ->
     assert ask(guarded, "/cluster/changes", "root", change)[0] == 200
 
 
-@pytest.mark.slow
 def test_a_reader_logs_in_and_sees_what_the_role_may_see(browser: Browser, guarded: ServedCluster) -> None:
     for user, has_more in (("ann", False), ("root", True)):
         page = browser.open(f"http://{guarded.address}/#/cluster")

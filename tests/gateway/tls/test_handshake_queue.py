@@ -10,6 +10,8 @@ import pytest
 
 from etcray.gateway.http.tls import HandshakeQueue
 
+pytestmark = pytest.mark.slow
+
 STEP_SECONDS = 0.001
 
 

@@ -13,6 +13,8 @@ from tests.simulation.control_plane.scenario import Scenario
 from tests.simulation.control_plane.test_stories import hosts_of_members
 from tests.simulation.control_plane.world import REPLACE_AFTER
 
+pytestmark = pytest.mark.slow
+
 
 def started(hosts=3):
     """The supervisor is on the head."""

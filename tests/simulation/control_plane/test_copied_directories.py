@@ -14,6 +14,8 @@ from tests.simulation.control_plane.scenario import Scenario
 from tests.simulation.control_plane.test_stories import hosts_of_members
 from tests.simulation.control_plane.world import Host
 
+pytestmark = pytest.mark.slow
+
 LONGER_THAN_ANY_WAIT = 2 * moved.ELECTION_SECONDS
 
 
@@ -92,7 +94,6 @@ def run_with_copies(seed: int) -> None:
     scenario.heal()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds", [range(12), pytest.param(range(12, 300), marks=pytest.mark.long(part="seeds"))]
 )

@@ -6,6 +6,8 @@ from etcray.supervisor.hanging import WORKING_PAUSE_SECONDS
 from tests.simulation.control_plane.actors import Gateway, History
 from tests.simulation.control_plane.test_absent_nodes import started
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def scenario():

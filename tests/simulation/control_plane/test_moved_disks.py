@@ -13,6 +13,8 @@ from tests.simulation.control_plane.scenario import Scenario
 from tests.simulation.control_plane.test_stories import hosts_of_members, other_hosts, started
 from tests.simulation.control_plane.world import Host
 
+pytestmark = pytest.mark.slow
+
 
 def clone_of(scenario: Scenario, host: Host) -> Host:
     """The new host is not booted."""
@@ -149,7 +151,6 @@ def run_with_clones(seed: int) -> None:
     scenario.heal()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds", [range(12), pytest.param(range(12, 500), marks=pytest.mark.long(part="seeds"))]
 )

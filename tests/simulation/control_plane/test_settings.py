@@ -16,6 +16,8 @@ from tests.simulation.control_plane.actors import Gateway, Member
 from tests.simulation.control_plane.scenario import Scenario
 from tests.simulation.control_plane.stored_options import STARTS
 
+pytestmark = pytest.mark.slow
+
 GIB = 1 << 30
 
 
@@ -58,7 +60,6 @@ def start_from_stale_disk(scenario: Scenario, missed: dict[str, str], options: d
         scenario.world.boot(host)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", STARTS)
 def test_a_stale_disk_undoes_no_stored_option(name):
     scenario = started()

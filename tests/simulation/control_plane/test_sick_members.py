@@ -12,6 +12,8 @@ from etcray_storage.errors import DataDirectoryInUseError
 from tests.simulation.control_plane.actors import Member
 from tests.simulation.control_plane.test_stories import hosts_of_members, started
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def scenario(request):

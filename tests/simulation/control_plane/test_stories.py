@@ -23,6 +23,8 @@ from tests.simulation.control_plane.actors import Directory, Disk, Gateway, Hist
 from tests.simulation.control_plane.scenario import Scenario
 from tests.simulation.control_plane.world import REPLACE_AFTER, Host, World
 
+pytestmark = pytest.mark.slow
+
 
 def started(hosts: int = 3, gateways: int = 2) -> Scenario:
     scenario = Scenario(0, hosts, gateways=gateways)
@@ -427,7 +429,6 @@ def test_the_directory_of_a_replaced_member_is_reported() -> None:
     assert warning.endswith(f"--cluster-id {scenario.cluster_id:x} --replaced`")
 
 
-@pytest.mark.slow
 def test_only_the_nodes_that_the_cluster_keeps_busy_are_scanned_again() -> None:
     scenario = Scenario(0, hosts=20)
     scenario.start_new()
@@ -437,7 +438,6 @@ def test_only_the_nodes_that_the_cluster_keeps_busy_are_scanned_again() -> None:
     assert calls_in(scenario, int(REPEAT_SECONDS))["task", "scan"] == 3
 
 
-@pytest.mark.slow
 def test_a_node_that_does_not_answer_a_scan_is_logged_and_asked_again() -> None:
     scenario = started()
     scenario.world.boot(host := scenario.world.add_host(Disk({"member1": Directory(0xABC, 7, 1)})))

@@ -30,6 +30,8 @@ from tests.history.model import Model, open_store
 from tests.member.local_cluster import LocalCluster
 from tests.storage.backup.test_backups import back_up
 
+pytestmark = pytest.mark.slow
+
 
 def plant(directory: Path, *names: str) -> set[Path]:
     for name in names:
@@ -195,7 +197,6 @@ def test_sql_output_keeps_links_modes_and_pipes(tmp_path: Path) -> None:
     assert set(tmp_path.iterdir()) == {real, link, pipe}
 
 
-@pytest.mark.slow
 def test_experiment_reports(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("etcray_bench.report.page.describe", lambda run: run)  # plots are slow to draw
     monkeypatch.setattr("etcray_bench.report.page._section", lambda run: "")

@@ -30,6 +30,8 @@ from tests.history.model import Model
 from tests.storage.backup.locations import AnyLocation
 from tests.storage.backup.test_backups import back_up, pairs_at, restored, write_backup
 
+pytestmark = pytest.mark.slow
+
 Opener = Callable[[], Directory]
 
 
@@ -76,7 +78,6 @@ def test_a_superseded_cluster_writes_and_removes_nothing(place: Opener, store, m
     assert find(place(), Point(), str).backup.cluster_id == "beef"
 
 
-@pytest.mark.slow
 def test_a_backup_under_way_cannot_damage_the_successor(
     place: Opener, store, model, content, tmp_path
 ) -> None:
@@ -196,7 +197,6 @@ def test_a_schedule_takes_over_only_from_an_ancestor_that_has_stopped(place: Ope
     assert listed(place()) == [(0, 1), (1, 1)]
 
 
-@pytest.mark.slow
 def test_continuous_backups_add_segments_of_the_tail(place: Opener, store, model: Model, tmp_path) -> None:
     model.grow(random.Random(7), 20)
     directory = place()

@@ -39,6 +39,8 @@ from tests.storage.bbolt.states import Stored, state_of
 from tests.storage.bbolt.test_backups import fetch
 from tests.storage.bbolt.test_restore import pair, write
 
+pytestmark = pytest.mark.slow
+
 BUMP = LaunchOptions(bump_revision=10**12, mark_compacted=True)
 PLAIN = LaunchOptions(bump_revision=0)
 
@@ -106,7 +108,6 @@ def test_the_history_keeps_its_base_and_its_gaps(store: HistoryStore, model: Mod
             assert states_of(new, {41, revision}) == {at: model.pairs(at) for at in (41, revision)}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [PLAIN, BUMP], ids=["plain", "bumped"])
 def test_sql_continues_from_the_compacted_past(store, model, tmp_path, options) -> None:
     store.append(model.batch(55, 61)._replace(compactions=[Compaction(50, model.time_ms + 5)]))
@@ -134,7 +135,6 @@ def test_sql_continues_from_the_compacted_past(store, model, tmp_path, options) 
         assert service.status().gaps == []
 
 
-@pytest.mark.slow
 def test_a_bumped_snapshot_keeps_its_past_for_sql(tmp_path: Path) -> None:
     changes = [pair(b"a", 2), pair(b"a", 3, create_revision=2, version=2)]
     file = write(tmp_path / "etcd.db", {b"key": changes, b"meta": []})
@@ -159,7 +159,6 @@ def revision_after(source: str | BackupMoment, directory: Path, options=UNSET, *
         return stored.machine.revision
 
 
-@pytest.mark.slow
 def test_each_restore_begins_above_the_original_and_above_the_restores_before_it(store, tmp_path) -> None:
     back_up(store, tmp_path / "b", 5_000)
     with LocalCluster(tmp_path / "old", 1) as cluster:
@@ -172,7 +171,6 @@ def test_each_restore_begins_above_the_original_and_above_the_restores_before_it
     assert revision_after(snapshot, tmp_path / "kept", PLAIN) == 1
 
 
-@pytest.mark.slow
 def test_a_snapshot_of_etcd_and_a_copy_keep_their_revision(store, tmp_path) -> None:
     members = [(b"1", b'{"id":1,"peerURLs":["http://localhost:2380"]}')]
     file = write(tmp_path / "etcd.db", {b"key": [pair(b"a", 2)], b"members": members, b"meta": []})
@@ -210,7 +208,6 @@ def test_without_a_history_none_is_restored(store: HistoryStore, tmp_path: Path)
     assert [path.name for path in (tmp_path / "here").iterdir()] == ["member1"]
 
 
-@pytest.mark.slow
 def test_the_next_launch_finishes_moving_the_history(store, tmp_path, monkeypatch) -> None:
     """But not for a restore that was killed before its cluster existed."""
     back_up(store, tmp_path / "b", 5_000)
@@ -232,7 +229,6 @@ class Restored(Exception):
     pass
 
 
-@pytest.mark.slow
 def test_the_flags_of_up_reach_the_restore(store: HistoryStore, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path / "run"))
     told: list[str] = []

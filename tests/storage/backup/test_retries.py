@@ -18,6 +18,8 @@ from etcray_bench.etcd import free_ports
 from etcray_storage.files import object_store
 from etcray_storage.files.object_store import ObjectStore, ObjectStoreError, open_file_system, write_object
 
+pytestmark = pytest.mark.slow
+
 RESET: Final = 0
 CODES: Final = {403: "AccessDenied", 404: "NoSuchBucket", 500: "InternalError"}
 LISTING: Final = "<ListBucketResult><Contents><Key>path/x</Key><Size>4</Size></Contents></ListBucketResult>"

@@ -15,6 +15,8 @@ from etcray_storage.bbolt.writer import Writer
 from etcray_storage.errors import ForeignFileError
 from tests.storage.bbolt.etcd_files import Tool, content_hash, each_tool
 
+pytestmark = pytest.mark.slow
+
 Content = dict[bytes, dict[bytes, bytes]]
 
 keys = st.binary(min_size=1, max_size=40) | st.binary(min_size=200, max_size=900)
@@ -39,7 +41,6 @@ def read(path: Path) -> Content:
         return {name: dict(database.pairs(name)) for name in database.buckets}
 
 
-@pytest.mark.slow
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(content=contents, page_bytes=st.sampled_from([512, 1024, 4096, 65536]))
 def test_what_is_written_is_read(tmp_path: Path, content: Content, page_bytes: int) -> None:
@@ -55,7 +56,6 @@ def test_a_tree_of_any_height(tmp_path: Path, pairs: int) -> None:
     assert read(tmp_path / "db") == content
 
 
-@pytest.mark.slow
 def test_a_branch_has_two_children_or_more(tmp_path: Path) -> None:
     """bbolt counts on it when it removes keys, and does not look for it in a check."""
     for pairs in range(1, 1_500, 7):
@@ -80,7 +80,6 @@ def random_content(generator: random.Random) -> Content:
     }
 
 
-@pytest.mark.slow
 @each_tool()
 @pytest.mark.parametrize("seed", range(6))
 def test_etcds_tools_find_every_page_in_order(tmp_path: Path, tool: Tool, seed: int) -> None:
@@ -144,7 +143,6 @@ def test_one_whole_meta_page_is_enough(tmp_path: Path, whole: bytes, damaged: in
     assert len(read(path)[b"key"]) == 400
 
 
-@pytest.mark.slow
 def test_random_damage_is_noticed_or_changes_values_only(tmp_path: Path, whole: bytes, is_long: bool) -> None:
     """A database without a checksum says nothing of its values. But no damage ends in another error, in an
     endless loop, or in keys that are out of order."""

@@ -53,6 +53,7 @@ def restore_from(content: bytes, tmp_path: Path, **options) -> Restored:
     return restore(tmp_path / "snapshot", tmp_path / "tables", MEMBERS, 1_000, **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pack", [gzip.compress, zipped, lambda content: zipped(b'{"rke": 1}', content)])
 def test_a_compressed_snapshot_is_restored(database, tmp_path, pack, monkeypatch) -> None:
     monkeypatch.setattr("etcray_storage.bbolt.compressed._PIECE_BYTES", 5_000)
@@ -82,6 +83,7 @@ def test_what_cannot_be_read_is_named_and_leaves_nothing(database, tmp_path, pac
     assert not any((tmp_path / "tables").iterdir())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pack", [gzip.compress, zipped])
 def test_random_damage_is_an_error_or_harmless(database, tmp_path, pack) -> None:
     from etcray_storage.bbolt.compressed import unpacked

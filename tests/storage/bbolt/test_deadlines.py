@@ -24,6 +24,8 @@ from tests.storage.bbolt.states import State, Stored, state_of
 from tests.storage.bbolt.test_restore import MEMBERS
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 NOW_MS = int(time.time() * 1000)
 AHEAD, PASSED, REPLACED = (deadlines.at(NOW_MS + ms) for ms in (10**8, -1, 10**9))
 
@@ -77,7 +79,6 @@ def test_a_backup_and_then_a_snapshot_keep_the_deadlines(tmp_path: Path, is_copy
 
 
 @each_tool()
-@pytest.mark.slow
 def test_etcd_expires_the_keys_of_a_snapshot(tmp_path: Path, tool: Tool) -> None:
     snapshot = snapshot_of(from_backup(tmp_path, is_copy=False))
     tool.restore(snapshot, tmp_path / "etcd" / "member0", "--skip-hash-check")

@@ -33,6 +33,8 @@ from etcray_storage.protocol.types import MemberId
 from tests.storage.bbolt.etcd_files import Tool, each_tool
 from tests.storage.bbolt.states import Endpoint, State, Stored, live, state_of
 
+pytestmark = pytest.mark.slow
+
 MEMBERS = [
     ListedMember(MemberId(number), f"member{number}", (f"ray://x/{number}",), ()) for number in (1, 2, 3)
 ]
@@ -53,7 +55,6 @@ def raise_alarm(store: Endpoint) -> None:
 
 
 @each_tool()
-@pytest.mark.slow
 def test_snapshots_and_databases_of_every_release(tmp_path: Path, tool: Tool) -> None:
     """The same keys at every revision, the same leases, the same alarms; and what is written from there is
     restored by the same release again."""
@@ -200,7 +201,6 @@ def test_what_is_wrong_is_said_in_a_sentence(tmp_path: Path) -> None:
 
 
 @each_tool()
-@pytest.mark.slow
 def test_users_roles_and_passwords_go_there_and_back(tmp_path: Path, tool: Tool) -> None:
     with (
         EtcdCluster(tmp_path / "etcd", members=1, binary=tool.etcd) as etcd,

@@ -30,6 +30,8 @@ from tests.storage.duckdb_files import (
     zero_pages,
 )
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 ROWS = 40_000
 BEHIND_HEADERS = 3 * 4_096
@@ -123,7 +125,6 @@ def test_a_file_beside_the_wal_of_another_database_is_damaged(database: Path, tm
         read(database)
 
 
-@pytest.mark.slow
 def test_a_file_that_somebody_reads_is_waited_for_and_he_is_named(database: Path) -> None:
     with open_elsewhere(database) as process, pytest.raises(StorageBusyError, match=rf"PID {process}\)"):
         read(database)

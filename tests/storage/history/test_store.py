@@ -26,6 +26,8 @@ from tests.history.model import (
     table_of,
 )
 
+pytestmark = pytest.mark.slow
+
 
 def grown(seed: int, revisions: int) -> Model:
     model = Model()
@@ -103,7 +105,6 @@ def test_parts_cannot_be_written(tmp_path: Path) -> None:
     store.close()
 
 
-@pytest.mark.slow
 def test_answers_that_lack_revisions_say_so(tmp_path: Path) -> None:
     model = grown(12, 60)
     store = open_store(tmp_path)

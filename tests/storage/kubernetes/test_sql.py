@@ -12,6 +12,8 @@ from etcray_storage.query.views.schema import EXPORT_COLUMNS, statements
 from tests.history.model import Model, ask, open_store, rows_of, table_of
 from tests.storage.kubernetes.scenario import recorded, stored_part
 
+pytestmark = pytest.mark.slow
+
 WEB = b"/registry/deployments/shop/web"
 OTHERS = {
     b"/text": b"plain",
@@ -87,7 +89,6 @@ def test_changed_paths_leave_out_the_bookkeeping(store):
     ]
 
 
-@pytest.mark.slow
 def test_every_table_decodes(store):
     first, *_, last = (record for record in recorded() if record.key == WEB.decode())
     for source, shown in (
@@ -104,7 +105,6 @@ def test_every_table_decodes(store):
     assert {key for (key,) in rows_of(ask(store, sql))} == OTHERS.keys() - {b"/manifests/other"}
 
 
-@pytest.mark.slow
 def test_a_user_sees_only_permitted_objects(store):
     readable = [(b"/registry/deployments/", b"/registry/deployments0")]
     for source in ("kubernetes_history", "lifetimes", "changes('1970-01-01', now())"):
@@ -144,7 +144,6 @@ def test_objects_without_a_readable_value_keep_their_rows(store, tmp_path, value
     without.close()
 
 
-@pytest.mark.slow
 def test_an_export_gives_the_same_view_without_python_functions(store):
     with duckdb.connect() as stock:
         stock.register("exported", table_of(ask(store, f"SELECT {EXPORT_COLUMNS} FROM history")))

@@ -63,6 +63,7 @@ def test_hard_state_without_entries_survives_reopening(tmp_path: Path) -> None:
     again.close()
 
 
+@pytest.mark.slow
 def test_a_log_that_is_not_synced_survives_the_end_of_its_process(tmp_path: Path) -> None:
     """The rows are with the operating system when an append returns; only the disk is not waited for."""
     directory = tmp_path / "log"

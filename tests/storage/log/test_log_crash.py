@@ -22,6 +22,8 @@ from etcray_storage.protocol.types import HardState, Index, MemberId, Term
 from tests.storage.log_workload import all_entries, convert_closed, entry, fill, log_files, record, small
 from tests.this_process import open_files_in
 
+pytestmark = pytest.mark.slow
+
 
 def _copy(source: Path, target: Path) -> Path:
     shutil.rmtree(target, ignore_errors=True)
@@ -59,7 +61,6 @@ def _filled(directory: Path, count: int = 11) -> Path:
     return directory
 
 
-@pytest.mark.slow
 def test_copy_at_any_moment_has_all_that_was_acknowledged(tmp_path: Path) -> None:
     log = small(tmp_path / "log")
     for index in range(1, 26):
@@ -151,7 +152,6 @@ def test_crash_between_any_two_steps_leaves_before_or_after(
     assert found[-1] == after
 
 
-@pytest.mark.slow
 def test_kill_while_appending_keeps_all_acknowledged_records(tmp_path: Path) -> None:
     code = (
         "import sys, pathlib, threading; from tests.storage.log_workload import fill, small\n"
@@ -243,7 +243,6 @@ def test_row_of_another_log_in_its_place_is_refused(tmp_path: Path) -> None:
     assert _outcome(tmp_path / "log", 9) == "refused"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [
@@ -299,7 +298,6 @@ _HEADER_BYTES = 12_288
 """The headers of a DuckDB file."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("suffix", "flips"), [(".journal", 120), (".duckdb", 80), ("tip", 40)])
 def test_flipped_bit_is_refused_or_harmless(tmp_path: Path, suffix: str, flips: int, is_long: bool) -> None:
     source = _filled(tmp_path / "log")
@@ -320,7 +318,6 @@ def test_flipped_bit_is_refused_or_harmless(tmp_path: Path, suffix: str, flips: 
     assert outcomes == {"whole"} if suffix == "tip" else "refused" in outcomes
 
 
-@pytest.mark.slow
 def test_shortened_file_is_refused_or_harmless(tmp_path: Path, is_long: bool) -> None:
     source = _filled(tmp_path / "log")
     journal = next(source.glob("*.journal"))
@@ -425,7 +422,6 @@ print("passed")
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rows", [4, 1000])
 def test_full_disk_changes_nothing_and_can_be_waited_out(tmp_path: Path, rows: int) -> None:
     trial = _in_small_filesystem("print('works')", tmp_path / "trial", "64k")

@@ -17,6 +17,8 @@ from etcray_storage.log.columns import entry_row
 from etcray_storage.protocol.types import Entry, EntryKind, HardState, Index, MemberId, Term
 from tests.storage.log_workload import all_rows, convert_closed
 
+pytestmark = pytest.mark.slow
+
 _SEGMENT_BYTES = 400
 _SEGMENT_ROWS = 6
 _CACHE_BYTES = 60

@@ -13,6 +13,8 @@ from etcray_storage.log.preallocation import HEAD_BYTES, STEP_BYTES, Preallocate
 from etcray_storage.protocol.types import Index
 from tests.storage.log_workload import all_entries, convert_closed, fill
 
+pytestmark = pytest.mark.slow
+
 SEGMENT_BYTES = 20_000
 
 

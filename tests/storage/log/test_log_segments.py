@@ -34,6 +34,8 @@ from tests.storage.log_workload import (
     small,
 )
 
+pytestmark = pytest.mark.slow
+
 FIXTURES = Path(__file__).parents[2] / "upgrade"
 TIME_MS = 1_800_000_000_123
 

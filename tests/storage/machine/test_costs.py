@@ -23,6 +23,8 @@ from etcray_storage.protocol.commands import Batch, CommandKind
 from tests.storage.machine.test_txn import ALL, delete, get, nested, put
 from tests.storage.machine_driver import SESSION, MachineDriver
 
+pytestmark = pytest.mark.slow
+
 SMALL = 40
 GROWTH_MAX = 16
 """For ten times the size: n log n grows 16-fold here, and a square 100-fold."""

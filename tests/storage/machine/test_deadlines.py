@@ -21,6 +21,7 @@ def expire(driver):
     assert driver.apply_command(CommandKind.EXPIRE_KEYS, b"").errors == [0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(8, long=100))
 def test_exactly_the_longest_overdue_keys_are_deleted(seed, monkeypatch):
     monkeypatch.setattr(leases, "EXPIRED_KEYS_MAX", 3)

@@ -250,6 +250,7 @@ def _varint(n: int) -> bytes:
     return out + bytes([n])
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.integers(0, 255), st.binary(max_size=60))
 @example(CommandKind.CLUSTER_VERSION, encode_cluster_version(99))

@@ -171,6 +171,7 @@ def drawn_txn(draw: random.Random, keys: list[bytes], depth: int) -> TxnRequest:
     return TxnRequest(success=success, failure=failure)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_duplicates_are_those_of_the_naive_check(seed: int) -> None:
     draw, verdicts = random.Random(seed), Counter[int]()

@@ -28,6 +28,7 @@ def contents(directory: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in directory.iterdir()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", OLD)
 def test_conversion_is_repeatable_and_keeps_the_files_of_others(tmp_path: Path, kind: str) -> None:
     OLD[kind](tmp_path)

@@ -24,6 +24,8 @@ from etcray_storage.protocol import wire
 from tests.gateway.watch.truth import fields, packed
 from tests.storage.tables_model import delete, put, rows_of
 
+pytestmark = pytest.mark.slow
+
 SIZES = st.sampled_from([0, 1, 127, 128, COPIED_BYTES_MAX, COPIED_BYTES_MAX + 1, 16383, 16384])
 NUMBERS = st.sampled_from([1, 127, 128, 1 << 14, 1 << 28, 1 << 35, (1 << 63) - 1])
 LEASES = st.sampled_from([0, 0, 1, -1, 1 << 62, -(1 << 63)])
@@ -62,7 +64,6 @@ def in_chunks(pieces: list[list[RevisionRow]]) -> Rows:
     return Rows(chunks)
 
 
-@pytest.mark.slow
 @given(st.lists(st.lists(ROWS, max_size=12), max_size=4), st.data())
 def test_columns_hold_the_rows_that_were_written(pieces: list[list[RevisionRow]], data) -> None:
     made, rows = [row for piece in pieces for row in piece], in_chunks(pieces)

@@ -17,6 +17,8 @@ from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
 from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import Model, delete, flush, install_stream, put, puts, write_as_it_is
 
+pytestmark = pytest.mark.slow
+
 
 def hashed(tables: Tables, revision: int = 0) -> KvHash:
     found = tables.hash_kv(revision)
@@ -48,7 +50,6 @@ def test_empty_store_has_a_hash_and_no_other_revision(tables: Tables) -> None:
     tables.close()
 
 
-@pytest.mark.slow
 def test_old_revision_keeps_its_hash_while_history_goes_on(tables: Tables) -> None:
     seen = {}
     for revision in range(2, 12):
@@ -85,7 +86,6 @@ def test_below_the_compact_revision_there_is_no_hash_but_at_it(tables: Tables) -
         {"sub": 7},
     ],
 )
-@pytest.mark.slow
 def test_every_column_counts(tmp_path: Path, change: dict[str, object]) -> None:
     row = put(2, b"key")
     hashes = set()
@@ -121,7 +121,6 @@ def test_deletion_at_the_revision_counts_and_before_it_does_not(tmp_path: Path) 
     assert found["with"][1] == found["without"][1]
 
 
-@pytest.mark.slow
 def test_revision_keeps_its_hash_when_it_is_compacted(tables: Tables) -> None:
     """Also after a rewrite."""
     rows = [put(2, b"a"), put(3, b"b"), delete(4, b"a"), put(5, b"b", version=2), put(6, b"c")]
@@ -139,7 +138,6 @@ def test_revision_keeps_its_hash_when_it_is_compacted(tables: Tables) -> None:
 
 @settings(max_examples=5, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(seed=st.integers(0, 10_000), data=st.data())
-@pytest.mark.slow
 def test_members_that_write_and_drop_at_different_times_have_equal_hashes(
     tmp_path_factory: pytest.TempPathFactory, seed: int, data: st.DataObject
 ) -> None:
@@ -174,7 +172,6 @@ def test_members_that_write_and_drop_at_different_times_have_equal_hashes(
         tables.close()
 
 
-@pytest.mark.slow
 def test_read_that_is_under_way_outlives_a_rewrite_and_the_tables(tables: Tables) -> None:
     """DuckDB closes all connections of an instance with the first one: a read of history that met a
     rewrite used to fail with `Connection already closed`."""

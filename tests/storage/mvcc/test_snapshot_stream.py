@@ -17,6 +17,8 @@ from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.protocol.limits import MIB
 from tests.storage.tables_model import MEMBERSHIP, Model, install_stream, names, puts, read_history
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -37,7 +39,6 @@ def add_all(receiver: StreamReceiver, parts: Iterable[Part]) -> None:
         receiver.add(part)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_stream_carries_what_a_compaction_leaves(tmp_path: Path, seed: int) -> None:
     model, tables = Model(seed), Tables.open(tmp_path / "source")
@@ -52,7 +53,6 @@ def test_a_stream_carries_what_a_compaction_leaves(tmp_path: Path, seed: int) ->
     installed.close()
 
 
-@pytest.mark.slow
 def test_writes_and_a_rewrite_between_the_parts_change_nothing(tmp_path: Path, source: Tables) -> None:
     before = read_history(source)
 
@@ -99,7 +99,6 @@ DAMAGE = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGE)
 def test_a_damaged_stream_leaves_nothing_and_the_next_one_is_taken(
     tmp_path: Path, source: Tables, damage: str
@@ -115,7 +114,6 @@ def test_a_damaged_stream_leaves_nothing_and_the_next_one_is_taken(
     assert names(directory) == ["mvcc-00000001.duckdb"]
 
 
-@pytest.mark.slow
 def test_a_stream_that_begins_takes_the_place_of_an_unfinished_one(tmp_path: Path, source: Tables) -> None:
     parts = list(parts_of(source, 0))
     installed = install_stream(tmp_path / "peer", [*parts[:3], *parts])
@@ -123,7 +121,6 @@ def test_a_stream_that_begins_takes_the_place_of_an_unfinished_one(tmp_path: Pat
     installed.close()
 
 
-@pytest.mark.slow
 def test_tables_that_were_built_and_not_installed_are_removed_at_the_next_start(
     tmp_path: Path, source: Tables
 ) -> None:

@@ -29,6 +29,8 @@ from tests.storage.tables_model import (
     read_history,
 )
 
+pytestmark = pytest.mark.slow
+
 FOUNDERS = Membership((MemberId(3), MemberId(7)))
 
 
@@ -46,7 +48,6 @@ def test_fresh_tables_are_empty_at_revision_one(tmp_path: Path) -> None:
     tables.close()
 
 
-@pytest.mark.slow
 def test_membership_is_the_bootstrapped_one_then_that_of_the_newest_flush(tmp_path: Path) -> None:
     tables = Tables.open(tmp_path)
     tables.bootstrap(FOUNDERS)
@@ -62,7 +63,6 @@ def test_membership_is_the_bootstrapped_one_then_that_of_the_newest_flush(tmp_pa
     tables.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, SMALL_INSERT_ROWS, SMALL_INSERT_ROWS + 1, 25_000])
 def test_flush_of_any_size_comes_back_unchanged(tmp_path: Path, count: int) -> None:
     tables = Tables.open(tmp_path)

@@ -18,6 +18,8 @@ from etcray_storage.mvcc.tables.space import Space
 from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import Model, delete, flush, install_stream, open_compressing_all, put
 
+pytestmark = pytest.mark.slow
+
 ARCHIVES = sorted((Path(__file__).parents[2] / "upgrade").glob("stored_by_*.tar.xz"))
 
 
@@ -34,7 +36,6 @@ def expected(model: Model) -> int:
     return live_bytes(model.rows, model.compact_revision, model.items)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_count_equals_the_model_whatever_happens_to_the_files(tmp_path: Path, seed: int) -> None:
     choose, model = random.Random(seed), Model(seed)
@@ -125,7 +126,6 @@ def test_large_compacted_values_beside_small_keys_never_count(tmp_path: Path) ->
     tables.close()
 
 
-@pytest.mark.slow
 def test_compressed_values_count_as_their_file_which_is_rewritten_near_the_quota(tmp_path: Path) -> None:
     """Large values are compressed only in files that an earlier version created, while the quota needs it."""
     tables, noise = open_compressing_all(tmp_path), random.Random(1)
@@ -144,7 +144,6 @@ def test_compressed_values_count_as_their_file_which_is_rewritten_near_the_quota
     tables.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.partition(".")[0])
 def test_tables_of_released_versions_are_counted(archive: Path, tmp_path: Path) -> None:
     with tarfile.open(archive) as packed:

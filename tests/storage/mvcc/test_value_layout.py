@@ -18,6 +18,8 @@ from etcray_storage.protocol.limits import MIB
 from etcray_storage.recovery.loading import load_machine
 from tests.storage.tables_model import flush, install_stream, open_compressing_all, pair_of, put, read_current
 
+pytestmark = pytest.mark.slow
+
 COMPRESSIONS = """SELECT DISTINCT compression FROM pragma_storage_info('revisions')
     WHERE column_name = 'value' AND segment_type = 'BLOB'"""
 
@@ -46,7 +48,6 @@ def compressions(tables: Tables) -> set[str]:
     return {name for (name,) in tables._file.writer.query(COMPRESSIONS)}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "compression"), [(200, "ZSTD"), (10_000, "Uncompressed")])
 def test_only_small_values_are_compressed_and_any_of_them_are_found(tmp_path: Path, size, compression):
     rows = rows_of(3 * MIB // size, size)
@@ -80,7 +81,6 @@ def test_long_keys_are_found_without_passing_them_to_duckdb_in_a_list(tmp_path: 
     tables.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_lookup_does_not_read_the_long_keys_of_other_revisions(tmp_path: Path, seed):
     rng = random.Random(seed)
@@ -150,7 +150,6 @@ def test_tables_with_a_revision_without_its_size_are_refused(tmp_path: Path):
         Tables.open(tmp_path)
 
 
-@pytest.mark.slow
 def test_large_values_of_an_earlier_version_are_rewritten_unless_the_quota_needs_them_compressed(
     tmp_path: Path, monkeypatch
 ):

@@ -178,6 +178,7 @@ def test_rows_agree_with_the_memory_that_made_them_through_deletions_and_compact
     tables.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["value", "missing", "more", "undead"])
 def test_memory_and_disk_that_differ_are_found(tmp_path: Path, damage: str) -> None:
     tables = Tables.open(tmp_path)

@@ -22,6 +22,8 @@ from tests.history.model import Model, ask, open_store, rows_of, table_of
 from tests.storage.machine_driver import MachineDriver
 from tests.storage.tables_model import flush
 
+pytestmark = pytest.mark.slow
+
 ABSENT = object()
 NAMES_IN_JSON = ("a", "b", "A", "a.b", 'q"', "", "0", "é", "back\\slash", "x[0]")
 
@@ -45,7 +47,6 @@ def filled(tmp_path_factory):
     store.close()
 
 
-@pytest.mark.slow
 def test_changes_take_times_revisions_and_both_as_text(filled):
     store, model = filled
     first, last = model.rows[30].time_ms, model.rows[130].time_ms
@@ -66,7 +67,6 @@ def test_changes_take_times_revisions_and_both_as_text(filled):
     assert "yesterday" in ask(store, sql, "yesterday", new).error_message
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("readable", [None, [(b"/a", b"/b")]])
 def test_a_time_before_retention_is_refused(tmp_path, readable):
     model = Model()
@@ -111,7 +111,6 @@ def test_lifetimes_run_from_each_creation_to_its_delete(filled):
     assert {life["lease_expired"] for life in lives} == {None, True, False}
 
 
-@pytest.mark.slow
 def test_an_export_gives_the_same_answers_without_python_functions(filled):
     store, model = filled
     with duckdb.connect() as stock:
@@ -214,7 +213,6 @@ def test_the_mark_of_an_expiry_is_in_no_hash(tmp_path):
     assert found[0] == found[1]
 
 
-@pytest.mark.slow
 def test_only_an_expired_lease_marks_its_deletes(tmp_path):
     with served_console(tmp_path) as cluster, Client(cluster.address, timeout=30.0) as client:
         revoked, kept, expiring = client.lease(600), client.lease(600), client.lease(2)

@@ -87,6 +87,7 @@ def test_a_pivot_is_checked_like_any_query(store, sql, words):
     assert words in answer.error_message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql", [PIVOTS[0], "SELECT error('ran'), [1] FROM history", "EXPLAIN FROM kv", "DESCRIBE kv"]
 )

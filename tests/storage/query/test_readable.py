@@ -20,6 +20,8 @@ from etcray_storage.query.workers.pool import QueryPool
 from tests.history.curious import TABLES, statements
 from tests.history.model import Model, Row, ask, open_store, rows_of, table_of
 
+pytestmark = pytest.mark.slow
+
 READABLE = [(b"/mine/", b"/mine0"), (b"shared", b"shared\0")]
 MANY_RANGES = [
     *((b"/mine%06d" % n, b"/mine%06d~" % n) for n in range(20_000)),
@@ -114,7 +116,6 @@ def test_there_are_200_questions() -> None:
 
 
 @pytest.mark.parametrize("sql", STATEMENTS)
-@pytest.mark.slow
 def test_nothing_tells_of_a_key_that_a_user_may_not_read(stores: Both, sql: str) -> None:
     first, second = (
         ask(store, sql, readable=READABLE, leases=leases_of(secrets))
@@ -123,7 +124,6 @@ def test_nothing_tells_of_a_key_that_a_user_may_not_read(stores: Both, sql: str)
     assert told(first) == told(second)
 
 
-@pytest.mark.slow
 def test_the_questions_tell_much_to_who_may_read_all(stores: Both) -> None:
     asked = STATEMENTS[::9]
     answers = [
@@ -135,7 +135,6 @@ def test_the_questions_tell_much_to_who_may_read_all(stores: Both) -> None:
     assert sum(one != other for one, other in pairs) > len(asked) / 2
 
 
-@pytest.mark.slow
 def test_he_sees_his_keys_as_if_there_were_no_others(
     stores: Both, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
@@ -171,7 +170,6 @@ def test_all_kinds_of_intervals_are_understood(
     assert {key for (key,) in rows_of(answer)} == expected
 
 
-@pytest.mark.slow
 def test_what_is_newer_than_his_permission_is_not_shown(stores: Both) -> None:
     def asked(sql: str, through: int) -> QueryAnswer:
         return ask(stores[0], sql, readable=READABLE, readable_through=through)
@@ -193,7 +191,6 @@ def test_leases_are_those_of_his_keys(stores: Both) -> None:
     assert len(rows_of(ask(stores[0], sql, leases=leases_of(HERS)))) == 5
 
 
-@pytest.mark.slow
 def test_a_time_in_a_gap_is_refused_although_he_sees_no_row_near_it(tmp_path: Path) -> None:
     model, store = Model(), open_store(tmp_path)
     for number in range(2, 41):
@@ -217,7 +214,6 @@ def test_a_time_in_a_gap_is_refused_although_he_sees_no_row_near_it(tmp_path: Pa
     store.close()
 
 
-@pytest.mark.slow
 def test_a_worker_answers_him_too(stores: Both) -> None:
     pool = QueryPool(stores[0].directory, workers=1)
     snapshot = stores[0].snapshot()

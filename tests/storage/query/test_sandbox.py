@@ -173,6 +173,7 @@ def test_the_locked_instance_denies_what_the_allow_list_would(
     assert secret_of_the_caller.num_rows == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "failure"),
     [

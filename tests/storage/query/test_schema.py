@@ -28,6 +28,8 @@ from tests.history.model import (
     table_of,
 )
 
+pytestmark = pytest.mark.slow
+
 
 def text_of(content: bytes | None) -> str | None:
     try:
@@ -88,7 +90,6 @@ def test_kv_as_of_is_the_state_of_the_newest_revision_of_then(filled: tuple[Hist
     assert pairs_of(store, "kv_as_of(?)", moment.isoformat()) == model.pairs(newest)
 
 
-@pytest.mark.slow
 def test_changes_are_the_keys_whose_state_differs(filled: tuple[HistoryStore, Model]) -> None:
     store, model = filled
     rng = random.Random(5)
@@ -183,7 +184,6 @@ def test_a_revision_that_is_not_there_is_refused_by_its_number(
     assert ask(store, f"FROM changes(5, {revision})").error_code == "retention"
 
 
-@pytest.mark.slow
 def test_the_contract_is_what_show_tables_and_describe_tell(filled: tuple[HistoryStore, Model]) -> None:
     store, _ = filled
     assert {row[0] for row in rows_of(ask(store, "SHOW TABLES"))} == {*TABLES, *TABLE_FUNCTIONS}
@@ -200,7 +200,6 @@ def test_the_contract_is_what_show_tables_and_describe_tell(filled: tuple[Histor
         assert rows_of(ask(store, f"DESCRIBE {table}"))
 
 
-@pytest.mark.slow
 def test_a_condition_on_the_keys_text_reads_only_a_few_rows(tmp_path: Path) -> None:
     model = Model()
     for number in range(20_000):
@@ -244,7 +243,6 @@ def test_json_is_json_in_each_encoding_that_names_itself(
     store.close()
 
 
-@pytest.mark.slow
 def test_kv_as_of_goes_by_the_clock_of_the_asker(filled: tuple[HistoryStore, Model]) -> None:
     store, model = filled
     sql = "SELECT count(*) FROM kv_as_of('1970-01-01 01:00:30')"
