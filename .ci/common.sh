@@ -4,12 +4,14 @@
 ETCD_VERSION=v3.7.4
 PYRIGHT_VERSION=1.1.414
 PYTHON_VERSION=3.11
+SLOWEST_IN_SUMMARY=3
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/etcray
 work=$(mktemp -d) || exit
 trap 'rm -rf "$work"' EXIT
+mkdir "$work/costs"
 declare -A background
 
-export ETCRAY_TEST_NO_SKIPS=1 ETCRAY_TEST_FAILED_LIST=$work/failed-tests ETCRAY_TEST_COSTS=$work/costs.tsv
+export ETCRAY_TEST_NO_SKIPS=1 ETCRAY_TEST_FAILED_LIST=$work/failed-tests
 # Or pytest would be compiled anew for every mutant, and Ray in every process of the stress test.
 unset PYTHONDONTWRITEBYTECODE
 export PYTEST_ADDOPTS="--durations=20 ${PYTEST_ADDOPTS:-}"
@@ -17,10 +19,21 @@ export PYTEST_ADDOPTS="--durations=20 ${PYTEST_ADDOPTS:-}"
 # stage NAME COMMAND... The summary is a file, so that stages in the background can add to it.
 stage() {
     local name=$1 began=$SECONDS verdict=ok
+    local -x ETCRAY_TEST_COSTS
+    ETCRAY_TEST_COSTS=$(mktemp -p "$work/costs")
     shift
     echo "=== $name"
     "$@" || verdict=FAILED
-    printf '%-7s %4d s  %s\n' "$verdict" $((SECONDS - began)) "$name" >>"$work/summary"
+    {
+        printf '%-7s %4d s  %s\n' "$verdict" $((SECONDS - began)) "$name"
+        slowest_tests "$ETCRAY_TEST_COSTS"
+    } | tee -a "$work/summary"
+}
+
+# The third and fifth fields of a record (tests/costs.py) are a test's seconds and its name.
+slowest_tests() {
+    LC_ALL=C sort -t $'\t' -k 3,3nr "$1" |
+        awk -F '\t' -v most=$SLOWEST_IN_SUMMARY 'NR <= most { printf "%20d s  %.130s\n", $3 + 0.5, $5 }'
 }
 
 # begin FUNCTION runs its stages beside the following ones; `finish FUNCTION` waits for it and prints its output.
@@ -35,12 +48,13 @@ finish() {
 }
 
 print_costs() {
-    mkdir -p "$cache" && cp "$ETCRAY_TEST_COSTS" "$cache/test-costs.tsv" && echo "all tests: $cache/test-costs.tsv"
-    .venv/bin/python -m tests.costs "$ETCRAY_TEST_COSTS"
+    mkdir -p "$cache" && cp "$work/costs.tsv" "$cache/test-costs.tsv" && echo "all tests: $cache/test-costs.tsv"
+    .venv/bin/python -m tests.costs "$work/costs.tsv"
 }
 
 conclude() {
-    [ ! -e "$ETCRAY_TEST_COSTS" ] || stage "costs and count of the tests" print_costs
+    cat "$work"/costs/* >"$work/costs.tsv"
+    [ ! -s "$work/costs.tsv" ] || stage "costs and count of the tests" print_costs
     echo "=== summary after $SECONDS s"
     cat "$work/summary"
     [ ! -e "$ETCRAY_TEST_FAILED_LIST" ] || head -n 10 "$ETCRAY_TEST_FAILED_LIST" | cut -c 1-400

@@ -1,13 +1,19 @@
 """A pytest plugin that decides which tests run where. Only markers decide, and each suite runs whole.
 
     marker              the test                                        it runs in
-    none, or `quick`    takes up to about a second                      the README's command, and so `.ci/run`
+    none, or `quick`    takes up to about 0.3 s                         the README's command, and so `.ci/run`
     `slow`              takes longer, or needs the extra `dev`          `.ci/run`
     `cluster`           starts Ray                                      `.ci/run`, on the compiled wheel
     `long(part=NAME)`   is a campaign, or needs a large program         `.ci/long NAME`
 
 `long` outranks the other markers, and `quick` outranks `slow` and `cluster`. pytest deselects `long` tests
 unless it is given `--long`.
+
+`.ci/run` gives the README's command none of the extra programs, such as etcd. Its later stages select by
+`cluster` alone, and leave out with `--except` the tests that have run by then. So they also run the quick
+tests that skipped, and the cases that exist only if a program is found. A quick test that uses a program
+must therefore skip without it, or have a case for each one that it finds. A loop over them would pass, and
+not run again.
 """
 
 from __future__ import annotations
@@ -52,11 +58,13 @@ REPEAT: Final = pytest.mark.long(part="repeats")
 COLLECTED: Final = pytest.StashKey[frozenset[str]]()
 """The names of all collected tests, also of deselected ones."""
 
-_NOT_QUICK: Final = re.compile(r"^pytestmark = .*\bmark\.(slow|cluster|long)\b", re.MULTILINE)
+_NOT_QUICK: Final = re.compile(r"^pytestmark = (.*\n(?= ))*?.*\bmark\.(slow|cluster|long)\b", re.MULTILINE)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", action="store_true", help="also run the tests of .ci/long")
+    # `--deselect` would also take every test whose name begins with one of these.
+    parser.addoption("--except", type=Path, metavar="FILE", help="deselect the tests in FILE, one a line")
 
 
 @pytest.fixture(
@@ -88,9 +96,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if not any(map(item.get_closest_marker, ("slow", "cluster", "long"))):
             item.add_marker(pytest.mark.quick)
-    if not config.getoption("--long", False):
-        config.hook.pytest_deselected(items=[item for item in items if parts[item.nodeid]])
-        items[:] = [item for item in items if not parts[item.nodeid]]
+    left_out = set() if config.getoption("--long", False) else {name for name in parts if parts[name]}
+    if listed := config.getoption("--except", None):
+        left_out |= set(listed.read_text().splitlines())
+    config.hook.pytest_deselected(items=[item for item in items if item.nodeid in left_out])
+    items[:] = [item for item in items if item.nodeid not in left_out]
 
 
 def _part_of(item: pytest.Item) -> str | None:

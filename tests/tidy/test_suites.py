@@ -2,8 +2,10 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
+from collections import Counter
 
 import pytest
 
@@ -46,19 +48,83 @@ def passed(done):
     return re.findall(r"::test_(\S+) PASSED", done.stdout)
 
 
-def test_the_stages_of_ci_run_each_test_once_and_leave_out_only_long_ones(tmp_path):
-    script = (ROOT / ".ci/run").read_text()
-    clockless, slow, clusters, alone = re.findall(r"/pytest .*-m '(.*)' ?(.*)", script)
-    assert clockless == (slow[0], '"${CLOCKLESS[@]}"')
-    assert alone == (clusters[0], '"${ALONE[@]}"')
-    assert (slow[1], clusters[1]) == ('"${CLOCKLESS[@]/#/--ignore=}"', '"${ALONE[@]/#/--ignore=}"')
-    stages = ["quick", slow[0], clusters[0]]
-    assert [passed(run(tmp_path, TESTS, "-m", stage)) for stage in stages] == [
-        ["plain", "chosen", "sized[usual]"],
-        ["slow"],
-        ["cluster", "both"],
-    ]
+def test_a_long_test_runs_in_its_part(tmp_path):
     assert passed(run(tmp_path, TESTS, "--long", "-m", "long(part='larger')")) == ["sized[long]"]
+
+
+WITH_PROGRAMS = """
+import os, shutil
+
+# The run installs the first. The others may be in /usr/bin from the start.
+FOUND = [name for name in ("extra", "gcc", "git", "openssl") if shutil.which(name)]
+
+def test_fresh(): assert not FOUND and shutil.which("python3") and os.environ["FAULT"] != "early"
+@mark.skipif(not FOUND, reason="lacking")
+def test_fresh_is_a_prefix(): pass
+@mark.skipif(os.environ["FAULT"] == "late", reason="lacking")
+def test_never(): pass
+@mark.parametrize("name", FOUND[:1])
+def test_each(name): pass
+@mark.parametrize("name", ["ours", *FOUND[:1]])
+def test_ours_and_each(name): pass
+"""
+
+INSTALLING_NOTHING = """
+install_programs() { PATH=$PATH:$PWD/programs; }
+pip_install() { :; }
+speed_up_imports() { :; }
+build_wheel() { :; }
+"""
+
+
+def small_project(directory):
+    """Has the scripts of CI, and the same few tests in a clockless file, a lone file and a usual one."""
+    script = (ROOT / ".ci/run").read_text()
+    for name in ("CLOCKLESS", "ALONE"):
+        script = re.sub(rf"(?ms)^{name}=\(.*?\)", f"{name}=(tests/test_{name}.py)", script)
+    python = f"#!/bin/sh\nPYTEST_DISABLE_PLUGIN_AUTOLOAD=1 PYTHONPATH='{ROOT}' exec '{sys.executable}'"
+    plugins = "-p xdist -p timeout -p tests.suites -p tests.costs -p tests.skips"
+    files = {
+        ".ci/run": script,
+        ".ci/common.sh": (ROOT / ".ci/common.sh").read_text() + INSTALLING_NOTHING,
+        ".venv/bin/python": f'{python} "$@"',
+        ".venv/bin/pytest": f'{python} -m pytest {plugins} "$@"',
+        "README.md": "<!-- test-command -->\n```sh\n.venv/bin/pytest -m quick\n```",
+        "pyproject.toml": (ROOT / "pyproject.toml").read_text(),
+    }
+    for name in (".venv/bin/ruff", ".venv/bin/mypy", ".build/check_console", "programs/extra"):
+        files[name] = "#!/bin/sh"
+    for name in ("CLOCKLESS", "ALONE", "usual"):
+        files[f"tests/test_{name}.py"] = TESTS + WITH_PROGRAMS
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+        (directory / name).chmod(0o755)
+
+
+@pytest.mark.skipif(not shutil.which("dpkg-query"), reason=".ci/run needs Debian")
+@pytest.mark.parametrize(
+    ("fault", "failed_stages"),
+    [
+        ("none", []),
+        ("early", ["quick tests: the README's test command"]),
+        ("late", ["slow tests", "slow tests without a clock"]),
+    ],
+    ids=["no fault", "a quick test fails", "a test skips twice"],
+)
+def test_the_stages_of_ci_run_each_test_once_and_leave_out_only_long_ones(tmp_path, fault, failed_stages):
+    small_project(tmp_path)
+    environment = os.environ | {"FAULT": fault, "XDG_CACHE_HOME": str(tmp_path)}
+    done = subprocess.run([tmp_path / ".ci/run"], env=environment, capture_output=True, text=True)
+
+    summary = done.stdout.partition("=== summary")[2]
+    assert re.findall(r"(?m)^FAILED +\d+ s  (.*)", summary) == failed_stages, done.stdout + done.stderr
+    assert done.returncode == bool(failed_stages)
+    assert re.search(r"\d s  real clusters, on the wheel\n +\d+ s  tests/test_\w+\.py::test_", summary)
+    names = ["plain", "slow", "cluster", "both", "chosen", "sized[usual]", "fresh", "fresh_is_a_prefix"]
+    names += ["never", "each[extra]", "ours_and_each[ours]", "ours_and_each[extra]"]
+    record = (tmp_path / "etcray/test-costs.tsv").read_text()
+    assert Counter(re.findall(r"::test_(.*)", record)) == dict.fromkeys(names, 3)
 
 
 @pytest.mark.parametrize(
@@ -81,12 +147,14 @@ def test_only_files_that_may_have_a_quick_test_are_imported_for_them(tmp_path):
     for name, text in {
         "slow": "pytestmark = pytest.mark.slow\nimport absent",
         "cluster": "pytestmark = [pytest.mark.timeout(9), pytest.mark.cluster]\nimport absent",
+        "lines": "pytestmark = [\n    pytest.mark.timeout(9),\n    pytest.mark.slow,\n]\nimport absent",
+        "later": "pytestmark = pytest.mark.timeout(9)\n@pytest.mark.slow\ndef test_other(): pass",
         "file": "pytestmark = [pytest.mark.cluster, pytest.mark.quick]",
         "one": "pytestmark = pytest.mark.slow\n@pytest.mark.quick",
         "class": "class TestSome:\n    pytestmark = pytest.mark.slow",
     }.items():
         (tmp_path / f"test_{name}.py").write_text(f"import pytest\n{text}\ndef test_{name}(): pass")
-    assert passed(run(tmp_path, "", "-m", "quick")) == ["class", "file", "one"]
+    assert passed(run(tmp_path, "", "-m", "quick")) == ["class", "file", "later", "one"]
 
 
 def test_the_long_suite_has_every_part():
