@@ -11,9 +11,9 @@ import ray
 from etcray.protocol.member import decode_status
 from etcray.protocol.spec import member_actor_name
 from etcray.runtime import ray_runtime
+from etcray.support.processes import process_lives, process_started
 from etcray_bench import failures
 from etcray_bench.etcd import stands_still
-from tests.cluster.writers import is_gone
 from tests.elections import require_same_term
 from tests.waiting import wait_for
 
@@ -61,8 +61,9 @@ def _agreed_leader(cluster):
 def without_unplanned_election(cluster):
     """Fails if the term rises during the block, unless the leader's process has ended."""
     leader, term = _agreed_leader(cluster)
+    started = process_started(leader.process_id)  # a new process or thread may soon get the same id
     yield
-    if not is_gone(leader.process_id):
+    if process_lives(leader.process_id, started):
         view = wait_for(lambda: ask(cluster, leader), f"an answer of {leader.name}, which led")
         require_same_term(term, view.term, (member.data_directory for member in cluster.status().members))
 
