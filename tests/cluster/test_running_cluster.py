@@ -114,16 +114,22 @@ def _history_revision(url: str) -> float:
         return read_page(response.read().decode())["etcray_history_revision"].value()
 
 
-def test_history_status_names_revisions_and_source(cluster: Cluster) -> None:
+def test_history_status_names_revisions_source_and_prefixes(cluster: Cluster, prefix: str) -> None:
     def is_followed() -> bool:
         history = cluster.status().history
         return history is not None and history.is_following
 
     wait_for(is_followed, "the history to follow")
+    with cluster.client() as kv:
+        kv.put(f"{prefix}key", "value")
+        kv.sql("SELECT 1")
     code, out, _ = run("", "history", "status", "--name", cluster.name, "--json")
     report = json.loads(out)
     assert (code, report["phase"], report["first_revision"]) == (0, "serving", 1)
     assert report["source"] in [member.name for member in cluster.status().members]
+    assert sum(one["bytes"] for one in report["prefixes"]) > 0
+    lines = run("", "history", "status", "--name", cluster.name)[1].partition("space by prefix, estimated")[2]
+    assert "%  " in lines
 
 
 def ask(cluster: Cluster, path: str, body: object = None) -> list[Any]:

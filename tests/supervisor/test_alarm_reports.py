@@ -81,8 +81,9 @@ def test_the_alarm_names_what_takes_the_space_the_largest_first() -> None:
     )
     assert alarm.advice == (
         "member1 has 99 MiB left on /data/jobs/member1. The history takes 12.0 GiB: `etcray history prune "
-        "--name jobs --keep 6G` drops its oldest revisions, and `etcray up --history-retention-bytes` limits "
-        "it. Other files take 1.0 GiB. Members take 300 MiB: "
+        "--name jobs --keep 6G` drops its oldest revisions. `etcray history status` shows which prefixes "
+        "take the space: the setting history-retention-prefix limits one, and history-retention-bytes the "
+        "whole history. Other files take 1.0 GiB. Members take 300 MiB: "
         "delete keys, and run `etcray compact` and `etcdctl defrag`. "
         "Puts resume with 192 MiB free"
     )

@@ -207,7 +207,8 @@ def _history_advice(directory: str, size_bytes: int, free_bytes: int) -> str:
     cluster = directory.rpartition("/")[0].rpartition("/")[2]
     return (
         f"The history takes {_size(size_bytes)}: `etcray history prune --name {cluster} --keep {keep}` drops "
-        "its oldest revisions, and `etcray up --history-retention-bytes` limits it"
+        "its oldest revisions. `etcray history status` shows which prefixes take the space: the setting "
+        "history-retention-prefix limits one, and history-retention-bytes the whole history"
     )
 
 

@@ -274,8 +274,8 @@ HISTORY_FILLS_DISK: Final = Kind(
     "HistoryFillsDisk",
     WARNING,
     "at its recent rate, the history will fill its disk within a week",
-    "Add disk space, or limit the history with `etcray config set history-retention-bytes=SIZE`, which drops "
-    "its oldest revisions",
+    "`etcray history status` shows which prefixes take the space. Limit one with `etcray config set "
+    "history-retention-prefix=PREFIX=AGE`, or all with `history-retention-bytes=SIZE`, or add disk space",
 )
 PREFIX_NEARLY_FULL: Final = Kind(
     "PrefixQuotaNearlyFull",

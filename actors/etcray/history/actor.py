@@ -182,6 +182,10 @@ class HistoryActor:
         """Drop the oldest revisions, or all with None. Returns an encoded `api.PruneReply`."""
         return api.encode(self._service.prune(keep_bytes))
 
+    def space(self) -> bytes:
+        """Estimate which prefixes take the space. Returns an encoded `api.SpaceReply`."""
+        return api.encode(self._service.space())
+
     def status(self) -> bytes:
         """An encoded `api.HistoryStatus`. The supervisor polls this."""
         self._service.note_supervisor_call()

@@ -41,11 +41,13 @@ from etcray.protocol.history import (
     BackupReply,
     CopyStatus,
     HistoryStatus,
+    PrefixSpace,
     PruneReply,
     QueryReply,
     QueryRequest,
     RequestsNote,
     SourceStatus,
+    SpaceReply,
     SyncReply,
     encode,
 )
@@ -53,11 +55,13 @@ from etcray.protocol.spec import BackupPlan, ClusterSpec, stored_history
 from etcray.support.event_log import FILE_NAME, own_output
 from etcray.support.quantities import show_key
 from etcray.transport.link import Link
+from etcray_storage.errors import StorageCorruptError
 from etcray_storage.files import urls
 from etcray_storage.files.disk_space import directory_bytes, free_bytes
 from etcray_storage.history.parts import may_be_damage
 from etcray_storage.history.receiving import extent_in
 from etcray_storage.history.removal import remove_store
+from etcray_storage.history.space import space_by_prefix
 from etcray_storage.lineage import BEHIND_SOURCE
 from etcray_storage.protocol import versions
 from etcray_storage.protocol.limits import (
@@ -458,6 +462,19 @@ class HistoryService:
             opened.log.note("pruned", revision=reply.first_revision, size_bytes=reply.size_bytes)
             opened.control.propose_own()  # without a quorum, `syncing` does it later
         return reply
+
+    def space(self) -> SpaceReply:
+        opened = self._opened
+        if opened is None:
+            return SpaceReply(problem="the history is starting")
+        snapshot = opened.store.snapshot()
+        try:
+            found = space_by_prefix(snapshot)
+        except StorageCorruptError as error:
+            return SpaceReply(problem=str(error))
+        finally:
+            snapshot.release()
+        return SpaceReply(prefixes=[PrefixSpace(show_key(prefix), size) for prefix, size in found])
 
     def status(self) -> HistoryStatus:
         opened = self._opened

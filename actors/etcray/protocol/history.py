@@ -110,6 +110,21 @@ class PruneReply(msgspec.Struct, frozen=True, kw_only=True):
     """The oldest revision whose state can still be queried."""
 
 
+class PrefixSpace(msgspec.Struct, frozen=True):
+    """The estimated space of the changes under a prefix, without those of longer listed prefixes."""
+
+    prefix: str
+    """It is empty for all other keys."""
+    bytes: int
+
+
+class SpaceReply(msgspec.Struct, frozen=True, kw_only=True):
+    """It names keys, so it is no part of `HistoryStatus`, which gateways serve to any client."""
+
+    problem: str = ""
+    prefixes: list[PrefixSpace] = []
+
+
 Asked = tuple[int, str, str, str, bytes, bytes, int, int, int, str]
 """One client request: time in microseconds since 1970, user, address, method, key, range end, bytes received,
 bytes sent, duration in microseconds, and status code."""
@@ -229,6 +244,7 @@ decode_query_request = msgspec.msgpack.Decoder(QueryRequest).decode
 decode_query_reply = msgspec.msgpack.Decoder(QueryReply).decode
 decode_backup_reply = msgspec.msgpack.Decoder(BackupReply).decode
 decode_prune_reply = msgspec.msgpack.Decoder(PruneReply).decode
+decode_space_reply = msgspec.msgpack.Decoder(SpaceReply).decode
 decode_sync_reply = msgspec.msgpack.Decoder(SyncReply).decode
 decode_requests_note = msgspec.msgpack.Decoder(RequestsNote).decode
 decode_status = msgspec.msgpack.Decoder(HistoryStatus).decode

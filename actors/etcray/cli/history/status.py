@@ -3,24 +3,59 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
+
+import msgspec
 
 from etcray.cli.cluster.screen import backups_of, history_cells, history_lines, retention_of, state_of
 from etcray.cli.options import Running
 from etcray.errors import CommandFailedError
+from etcray.protocol.history import SILENT_SECONDS, SpaceReply, decode_space_reply
+from etcray.protocol.spec import history_actor_name
 from etcray.protocol.status import HistoryReport, as_json
+from etcray.runtime import ray_runtime
+from etcray.support.quantities import show_size
+from etcray.support.release import VERSION
 from etcray_storage.history.rows import Gap, merged
+
+SPACE_SECONDS: Final = 10.0
 
 
 def status(at: Running) -> None:
     """Raises ClusterNotFoundError, or CommandFailedError if the cluster keeps no history."""
     with at.connected() as cluster:
         report = cluster.status()
-    if report.history is None:
-        raise CommandFailedError(f"cluster {at.name} keeps no history: it was started with --no-history")
+        if report.history is None:
+            raise CommandFailedError(f"cluster {at.name} keeps no history: it was started with --no-history")
+        space = _space(at.name, report.history)
     told = as_json(report)
     others = {"standbys": told["history_standbys"], "lost": told["lost_histories"]}
     copies = history_lines(report) if report.history_standbys or report.lost_histories else []
-    at.answer(told["history"] | others, [*_lines(report.history), *copies])
+    prefixes = {"prefixes": None if space.problem else msgspec.to_builtins(space.prefixes)}
+    at.answer(told["history"] | others | prefixes, [*_lines(report.history), *copies, *_space_lines(space)])
+
+
+def _space(cluster: str, history: HistoryReport) -> SpaceReply:
+    """An actor of another version is not asked, because it may lack the method."""
+    if history.phase != "serving" or history.silent_seconds >= SILENT_SECONDS:
+        return SpaceReply(problem="the history is not running")
+    if history.version != VERSION:
+        return SpaceReply(problem="the history runs another version of etcray than this command")
+    actor = ray_runtime.find_actor(history_actor_name(cluster, history.name))
+    asked = {} if actor is None else {history.name: actor.space.remote()}
+    answer = ray_runtime.outcomes(asked, SPACE_SECONDS).get(history.name)
+    if not isinstance(answer, bytes):
+        return SpaceReply(problem="the history did not answer")
+    return decode_space_reply(answer)
+
+
+def _space_lines(space: SpaceReply) -> Iterator[str]:
+    if space.problem:
+        yield f"space by prefix is not known: {space.problem}"
+    if total := sum(one.bytes for one in space.prefixes):
+        yield "space by prefix, estimated; `etcray config set history-retention-prefix=PREFIX=AGE` limits it"
+        for one in space.prefixes:
+            yield f"{show_size(one.bytes):>12} {one.bytes / total:>4.0%}  {one.prefix or 'other keys'}"
 
 
 def _lines(history: HistoryReport) -> Iterator[str]:
