@@ -15,10 +15,11 @@ from etcray.client import AccessDeniedError, AsyncClient, Client
 from etcray.client.aio import channels as async_channels
 from etcray.client.core import http2, lanes, sharing
 from etcray.client.core.identity import Identity
-from etcray.client.core.steps import RECEIPTS, object_prefix
+from etcray.client.core.steps import object_prefix
 from etcray.client.sync import channels, connection
 from etcray.runtime import ray_private
 from etcray.testing import LocalServer
+from etcray_storage.protocol.own_keys import RECEIPTS
 from tests.client.conftest import bare
 from tests.waiting import wait_for
 

@@ -53,6 +53,9 @@ def test_a_transaction_spans_its_lowest_and_highest_key() -> None:
     )
     assert range_of(KV + "Txn", txn.SerializeToString()) == (b"b", b"z\0")
     assert range_of(KV + "Txn", inner.SerializeToString()) == (b"z", b"")
+    receipt = rpc.Compare(key=b"/etcray/receipts/.etcray/1f-1")
+    once = rpc.TxnRequest(compare=[receipt], failure=[rpc.RequestOp(request_txn=inner)])
+    assert range_of(KV + "Txn", once.SerializeToString()) == (b"z", b"")
     assert range_of(KV + "Txn", b"\xff") == (b"", b"")
 
 

@@ -26,10 +26,10 @@ from etcray.client import (
     RestoreConflictError,
     restoring,
 )
-from etcray.client.core.steps import is_receipt
 from etcray.client.generated.restore import known_revision
 from etcray.client.restoring import RestoreIncompleteError
 from etcray_storage.protocol import deadlines
+from etcray_storage.protocol.own_keys import is_receipt
 from tests.addons.postgres.serving import serving as serving_store
 from tests.history.model import Model, open_store
 from tests.history.served import serving

@@ -52,6 +52,11 @@ def unpack(archive: Path, directory: Path) -> dict[str, Any]:
     return json.loads((directory / "expected.json").read_text())
 
 
+def shown(rows: list[list[Any]]) -> list[list[Any]]:
+    """Releases up to 0.3 showed receipts among the rows of `HISTORY`."""
+    return [row for row in rows if not re.search(rb"\.etcray/[0-9a-f]+-[0-9]+\Z", bytes.fromhex(row[0]))]
+
+
 def keys_of(kv: Client) -> list[list[Any]]:
     return [
         [pair.key.hex(), pair.value.hex(), pair.create_revision, pair.mod_revision, pair.version, pair.lease]

@@ -53,7 +53,7 @@ def assert_the_export_is_extended(kv: Client, directory: Path, exported: list[li
     with kv.duckdb(directory) as local:
         rows = [list(row) for row in local.sql(stored.HISTORY).fetchall()]
     assert rows == stored.rows_of(kv)
-    assert len(rows) > len(exported) > 0
+    assert len(rows) > len(stored.shown(exported)) > 0
 
 
 @pytest.mark.parametrize("archive", newest_and_older(ARCHIVES), ids=name_of)
@@ -73,7 +73,7 @@ def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_p
         with cluster.client(30, *login) as kv:
             assert stored.keys_of(kv) == expected["now"]
             assert sorted(kv.leases()) == sorted(expected["leases"])
-            assert stored.rows_of(kv) == expected["rows"]
+            assert stored.rows_of(kv) == stored.shown(expected["rows"])
             assert stored.compactions_of(kv) == expected["compactions"]
             if login:
                 requests = {row for (row,) in kv.sql(stored.REQUESTS, time_zone="UTC").fetchall()}
@@ -110,5 +110,5 @@ def test_a_backup_of_a_released_version_is_restored(archive: Path, tmp_path: Pat
         with cluster.client(30, "root", PASSWORDS["root"]) as kv:
             assert stored.keys_of(kv) == expected["now"]
             assert sorted(kv.leases()) == sorted(expected["leases"])
-            assert stored.rows_of(kv) == expected["rows"]
+            assert stored.rows_of(kv) == stored.shown(expected["rows"])
         assert_users_hold(cluster, expected)

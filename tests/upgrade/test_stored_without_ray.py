@@ -53,7 +53,7 @@ def checked(directory: Path, spec: ClusterSpec, expected: dict[str, Any]) -> Ite
         served.cluster.wait_for_version(versions.NEWEST)
         assert stored.keys_of(kv) == expected["now"]
         assert sorted(kv.leases()) == sorted(expected["leases"])
-        assert stored.rows_of(kv) == expected["rows"]
+        assert stored.rows_of(kv) == stored.shown(expected["rows"])
         if login:
             assert stored.auth_of(kv) == expected["auth"]
             with Client(served.gateway.address, 30, user="reader", password=PASSWORDS["reader"]) as reader:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, TypeVar
 
-from etcray.client.core.steps import VALUE_BYTES_MAX, is_receipt
+from etcray.client.core.steps import VALUE_BYTES_MAX
 from etcray.client.errors import EtcrayError, PreconditionError
 from etcray.client.values import FROM_KEY_END, prefix_end
 from etcray.support.older_pickles import loads_older_pickles
@@ -19,6 +19,7 @@ from etcray_storage.errors import Code
 from etcray_storage.lineage import IMPORT_MARKER
 from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.own_keys import OWN_PREFIX, is_receipt
 
 _T = TypeVar("_T")
 
@@ -27,8 +28,6 @@ PLAN_BYTES_MAX: Final = 1024 * MIB
 """These limit the keys that differ, and their past values, because a plan holds them in memory."""
 PAGE_BYTES_MAX: Final = 32 * MIB
 """The keys and values of one query's result."""
-
-OWN_PREFIX: Final = b"/etcray/"
 
 NOW_MS: Final = "epoch_ms(now())"
 """The server's clock decides which past entries have expired, so a client's wrong clock deletes none."""
@@ -107,6 +106,7 @@ class Difference(NamedTuple):
 
     @property
     def matters(self) -> bool:
+        """The history of a cluster that still runs 0.3 shows receipts."""
         return (self.is_wanted or bool(self.present_revision)) and not is_receipt(self.key)
 
     @property
@@ -119,7 +119,7 @@ class Difference(NamedTuple):
 
     @property
     def is_own(self) -> bool:
-        return self.key.startswith(OWN_PREFIX) or self.key == IMPORT_MARKER or is_receipt(self.key)
+        return self.key.startswith(OWN_PREFIX) or self.key == IMPORT_MARKER
 
     @property
     def is_written(self) -> bool:

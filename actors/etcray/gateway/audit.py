@@ -21,6 +21,7 @@ from etcray_storage.errors import Code, EtcdError
 from etcray_storage.proto import election_pb2, lock_pb2
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.protocol.commands import By
+from etcray_storage.protocol.own_keys import is_receipt
 
 
 class Answered(NamedTuple):
@@ -36,7 +37,7 @@ class Answered(NamedTuple):
     key: bytes
     range_end: bytes
     """The end of the range, as in a RangeRequest. A transaction's range spans its lowest to its highest
-    key."""
+    key, other than a receipt."""
     received_bytes: int
     sent_bytes: int
     microseconds: int
@@ -140,7 +141,8 @@ def _range_in(message: Any) -> Range:
     if isinstance(message, rpc.PutRequest):  # first, because it comes most often
         return message.key, b""
     if isinstance(message, rpc.TxnRequest):
-        return _hull(list(_ranges_in(message)))
+        ranges = _ranges_in(message)
+        return _hull([(key, end) for key, end in ranges if end or not is_receipt(key)] or ranges)
     if isinstance(message, rpc.WatchRequest):
         message = message.create_request
     if isinstance(message, lock_pb2.LockRequest | election_pb2.CampaignRequest | election_pb2.LeaderRequest):
@@ -154,7 +156,9 @@ def _ranges_in(txn: rpc.TxnRequest) -> list[Range]:
     found = [(compare.key, compare.range_end) for compare in txn.compare]
     for operation in (*txn.success, *txn.failure):
         kind = operation.WhichOneof("request")
-        if kind is not None:
+        if kind == "request_txn":
+            found += _ranges_in(operation.request_txn)
+        elif kind is not None:
             found.append(_range_in(getattr(operation, kind)))
     return found
 

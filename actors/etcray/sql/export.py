@@ -2,7 +2,8 @@
 
 1. The directory's lineage, permissions and newest rows are compared with the history's, so that no other
    cluster's revisions are appended to the files, and none of its erasures is applied to them.
-2. Values that were erased since the last export are removed from the files.
+2. Values that were erased since the last export are removed from the files, and so are the receipts that 0.3
+   exported.
 3. The missing revisions are fetched. A revision is never split over two files.
 4. The database with the views is built anew.
 
@@ -61,7 +62,8 @@ _SIZES: Final = f"""SELECT mod_revision, sum(octet_length(key) + coalesce(octet_
         count(*)
     FROM history WHERE {_BETWEEN} GROUP BY mod_revision ORDER BY mod_revision"""
 _FINGERPRINT: Final = f"""SELECT count(*), sum(mod_revision), sum(epoch_ms(committed_at)),
-    sum(octet_length(key)) FROM {{}} WHERE {_BETWEEN}"""
+    sum(octet_length(key)) FROM {{}} WHERE {_BETWEEN} AND NOT {exported.IS_RECEIPT}"""
+_RECEIPTS: Final = f"SELECT filename, list(DISTINCT key) FROM rows WHERE {exported.IS_RECEIPT} GROUP BY ALL"
 _KEPT: Final = """SELECT key, mod_revision, committed_at FROM history WHERE mod_revision <= ? AND op = 'put'
     ORDER BY mod_revision DESC LIMIT 100"""
 _IN_COMMON: Final = "SELECT key FROM rows SEMI JOIN kept USING (key, mod_revision, committed_at) LIMIT 1"
@@ -134,6 +136,7 @@ class Export:
         tables = self._ask(f"SELECT {_packed('gaps', 'erasures')}", []).arrow()
         gaps = _gaps_in(tables)
         self._claim(gaps)
+        self._remove_receipts()
         self._erase(tables)
         if first is None:
             yield from self._upgrade(gaps)
@@ -269,6 +272,12 @@ class Export:
 
     # --- new revisions ----------------------------------------------------------------------------
 
+    def _remove_receipts(self) -> None:
+        paths = [file.path for file in self._directory.files]
+        for name, keys in _tuples(exported.query(paths, _RECEIPTS, ())) if paths else ():
+            rows = parquet.read_table(name)
+            self._directory.write(Path(name), rows.filter(~compute.field("key").isin(keys)))
+
     def _upgrade(self, gaps: Sequence[Gap]) -> Iterator[tuple[Path, int]]:
         """Rewrite the files of an earlier etcray release, which lack some columns. A file is replaced only if
         the history still has all of its revisions."""
@@ -294,6 +303,9 @@ class Export:
             if through == base:
                 rows = pa.concat_tables([rows, self._lost_deletions(base, rows)])
             yield self._directory.add(begin, through, rows, within(gaps, begin, through)), rows.num_rows
+            first = through + 1
+        if base is None and self._base_in(first, last, gaps) is not None:  # the last rows are before it
+            yield from self._fetch(first, last, gaps)
 
     def _read(self, first: int, last: int) -> pa.Table:
         """The rows of one page. A page with a large revision is read in ranges of keys."""

@@ -5,5 +5,6 @@ commands   what gateways send to the state machine, and its answers
 control    the records that a cluster keeps about itself in its log
 versions   which commands and formats each cluster version has
 wire       protobuf encoding by hand, for the most frequent messages of `etcray_storage.proto`
+own_keys   the keys that etcray writes for itself, and what a receipt is
 limits     the limits that several modules share
 """

@@ -156,6 +156,21 @@ def test_search_finds_names_and_values(page: Page, client: Client) -> None:
     assert "markup: <i>" in page.text(".found")
 
 
+def test_etcrays_own_keys_are_shown_only_when_asked_for(page: Page, client: Client) -> None:
+    client.dict("/settings/")["turnip"] = 1
+    client.counter("turnip").add()
+    page.go(f"{page.address}#/keys?search=turnip")
+    page.wait_for_text("Found: 1. Not shown: matches in etcray's own keys")
+    page.go(f"{page.address}#/keys?search=/etcray/counters/turnip")
+    page.wait_for_text("/etcray/counters/turnip/value", ".found")
+    page.go(f"{page.address}#/time")
+    page.wait_for_text("/etcray/ (1 hidden)", ".categories")
+    assert "etcray/" not in page.text(".entries")
+    page.click("input[name=etcray]")
+    page.wait_for_text("/etcray/counters/turnip/value", ".entries")
+    assert ".etcray/" not in page.text(".entries")
+
+
 def test_a_hidden_tab_has_no_watches(page: Page, client: Client, cluster: ServedCluster) -> None:
     client.put("/hidden", "one")
     page.go(f"{page.address}#/keys?key=/hidden")

@@ -15,8 +15,9 @@ from typing import Any
 from etcray.client import Client, EtcrayError, KeyValue, NotAnsweredError, UnavailableError, WatchEvent
 from etcray.client.core import caching, calls
 from etcray.client.core.leases import OwnedLease
-from etcray.client.core.steps import RECEIPTS, Context, Keep, Pause, Wait
+from etcray.client.core.steps import Context, Keep, Pause, Wait
 from etcray_storage.errors import Code
+from etcray_storage.protocol.own_keys import RECEIPTS
 
 STEPS_MAX = 20_000
 

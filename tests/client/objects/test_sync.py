@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from etcray.client import AsyncClient, BarrierBrokenError, LockLostError, LockTimeoutError, PreconditionError
-from etcray.client.core import steps
+from etcray_storage.protocol.own_keys import is_receipt
 from tests.waiting import wait_for
 
 
@@ -43,7 +43,7 @@ def test_permits_are_limited_and_served_in_order(kv):
     assert [token for _, token in order] == sorted({token for _, token in order})
     assert not kv.txn().compare(second.is_held).commit().succeeded
     semaphore.delete()
-    assert [pair.key for pair in kv.get_prefix("") if not steps.is_receipt(pair.key)] == []
+    assert [pair.key for pair in kv.get_prefix("") if not is_receipt(pair.key)] == []
 
 
 def test_every_permit_of_a_large_semaphore_can_be_had(kv):

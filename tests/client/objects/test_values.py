@@ -35,7 +35,7 @@ def test_a_dictionary_is_a_mutable_mapping_of_plain_keys(kv):
     config["b"] = {"größe": [1, None]}
     config.update({"a": None, "": 2**70})
     del config[""]
-    stored = [pair for pair in kv.get_prefix("/config/") if not pair.key.startswith(b"/config/.etcray/")]
+    stored = kv.get_prefix("/config/")
     assert [(pair.key_text, pair.text) for pair in stored] == [
         ("/config/a", "null"),
         ("/config/b", '{"größe":[1,null]}'),

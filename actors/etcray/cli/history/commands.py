@@ -127,7 +127,7 @@ ShowOption = Annotated[
     typer.Option(
         "--show",
         metavar="WHAT",
-        help="Also show hidden changes: events, leases, endpoints, status, initial or all.",
+        help="Also show hidden changes: events, leases, endpoints, status, initial, etcray or all.",
     ),
 ]
 

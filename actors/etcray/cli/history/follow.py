@@ -3,24 +3,33 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from datetime import datetime
 from time import sleep
 from typing import Any, Final
 
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.history import change_log
-from etcray.cli.history.key_log import Display, changed_fields, log_json, log_line, shown_value
+from etcray.cli.history.key_log import (
+    OWN_KEYS_HIDDEN,
+    Display,
+    changed_fields,
+    log_json,
+    log_line,
+    shown_value,
+)
 from etcray.cli.history.moments import Moment
 from etcray.cli.history.pages import ROWS_MAX
 from etcray.cli.history.sql import QueryOptions, warn_of_gaps
-from etcray.cli.history.subjects import Subject, key_condition
+from etcray.cli.history.subjects import Subject, shown_condition
 from etcray.cli.interrupts import interruptible
 from etcray.cli.output import print_json
 from etcray.client import Change, Client, HistoryGapError
 from etcray.client.errors import ExhaustedError, SqlError, UnavailableError
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.support.terminal import say
+from etcray_storage.protocol.own_keys import OWN_PREFIX, hides_own_keys
 from etcray_storage.query.views.change_log import RESUME_AT_NEWEST
 
 POLL_SECONDS: Final = 1.0
@@ -113,12 +122,29 @@ def _changes(client: Client, prefix: bytes, since: Moment | None, limit: int) ->
     elif since is None:
         since = _start(client, prefix, limit)
     try:
-        yield from client.changes(prefix, since=since)
+        changes = client.changes(prefix, since=since)
+        yield from _without_own_keys(changes) if hides_own_keys(prefix) else changes
     except HistoryGapError as error:
         raise CommandFailedError(
             f"the history lacks changes of revisions {error.first_revision} to {error.last_revision}: "
             f"they were pruned, or lost in a gap. To skip them, use --since {error.last_revision}"
         ) from error
+
+
+def _without_own_keys(changes: Iterable[Change]) -> Iterator[Change]:
+    """A change is held until the next one of its revision, which shows whether it is the last to be shown."""
+    held, has_told = None, False
+    for change in changes:
+        if not change.key.startswith(OWN_PREFIX):
+            if held is not None:
+                yield held
+            held = change
+        elif not has_told:
+            say(OWN_KEYS_HIDDEN, sys.stderr)
+            has_told = True
+        if change.ends_revision and held is not None:
+            yield replace(held, ends_revision=True)
+            held = None
 
 
 def _start(client: Client, prefix: bytes, limit: int) -> int:
@@ -127,7 +153,7 @@ def _start(client: Client, prefix: bytes, limit: int) -> int:
     ((after_gaps,),) = client.sql("SELECT coalesce(max(last_revision) + 1, 0) FROM gaps")
     since = 0
     if limit:
-        condition, parameters = key_condition(prefix, prefix=True)
+        condition, parameters = shown_condition(prefix, prefix=True)
         newest = f"SELECT mod_revision FROM history WHERE {condition} ORDER BY 1 DESC LIMIT {limit}"
         ((since,),) = client.sql(f"SELECT coalesce(min(mod_revision) - 1, 0) FROM ({newest})", parameters)
     if since < after_gaps:

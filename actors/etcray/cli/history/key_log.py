@@ -16,21 +16,23 @@ from etcray.cli.history.masking import masked_pair
 from etcray.cli.history.moments import Moment
 from etcray.cli.history.pages import Queries, Row
 from etcray.cli.history.sql import ask
-from etcray.cli.history.subjects import Subject, key_condition
+from etcray.cli.history.subjects import Subject, key_condition, shown_condition
 from etcray.cli.output import expiry_text, print_json
 from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
 from etcray_storage.kubernetes import MAGIC, object_json
 from etcray_storage.protocol import deadlines
+from etcray_storage.protocol.own_keys import OWN_PREFIX, hides_own_keys
 from etcray_storage.query.changes.field_changes import Field, compare
-from etcray_storage.query.views.change_log import no_revision
+from etcray_storage.query.views.change_log import CATEGORIES, no_revision
 
 VALUE_CHARACTERS: Final = 60
 """How many characters of a value are shown without --values."""
 FIELD_CHARACTERS: Final = 100
 """How many characters of a changed field are shown in a line of `log KEY`."""
 ERASED: Final = "(erased)"
+OWN_KEYS_HIDDEN: Final = f"hidden: changes {CATEGORIES['etcray']} (--show etcray)"
 
 _LOG_SIZES: Final = """SELECT mod_revision AS position, octet_length(value) AS size
     FROM history WHERE {condition} ORDER BY mod_revision DESC, sub_revision DESC"""
@@ -64,12 +66,14 @@ class Display(NamedTuple):
 def log(subject: Subject, at: ClientOptions, display: Display, *, limit: int, stale: bool) -> None:
     """Every change of a key, or of all keys with a prefix, the newest first."""
     assert subject.key is not None, "objects are shown in a timeline"
-    condition, parameters = key_condition(subject.key, prefix=subject.is_prefix)
+    condition, parameters = shown_condition(subject.key, prefix=subject.is_prefix)
     newest = _LOG_SIZES.format(condition=condition) + (f" LIMIT {limit}" if limit else "")
     with at.client() as client:
         queries = Queries(client, stale=stale)
         queries.warn(subject.warnings)
         sizes, revision = queries.rows(newest, parameters)
+        if subject.is_prefix and hides_own_keys(subject.key) and _has_own_keys(queries):
+            say(OWN_KEYS_HIDDEN, sys.stderr)
         pages = queries.pages(_LOG.format(condition=condition), parameters, sizes)
         if at.json:
             changes = [log_json(row) for rows in pages for row in rows]
@@ -81,6 +85,12 @@ def log(subject: Subject, at: ClientOptions, display: Display, *, limit: int, st
                 _, row["value"] = display.pair(None, row["value"])
                 line = log_line(row, with_key=subject.is_prefix, full=display.full)
                 say(line + notes.get(row["mod_revision"], ""))
+
+
+def _has_own_keys(queries: Queries) -> bool:
+    condition, parameters = key_condition(OWN_PREFIX, prefix=True)
+    query = f"SELECT 1 FROM history WHERE {condition} LIMIT 1"
+    return bool(ask(queries.client, query, parameters, queries.options).fetchall())
 
 
 def diff(

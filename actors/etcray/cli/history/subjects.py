@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from etcray.cli.client_options import ClientOptions
 from etcray.client import Client
 from etcray.client.values import FROM_KEY_END, prefix_end
+from etcray_storage.protocol.own_keys import OWN_PREFIX, hides_own_keys
 
 _OBJECTS: Final = re.compile(r"[A-Za-z][\w.-]*(/[^/,\s]+)?")
 _UNKNOWN_KIND: Final = "SELECT note FROM change_log(0, 0, kinds := ?) WHERE entry IN ('unknown', 'warning')"
@@ -68,6 +69,15 @@ def key_condition(key: bytes, *, prefix: bool) -> tuple[str, list[Any]]:
         return "true", []
     end = prefix_end(key)
     return ("key >= ?", [key]) if end == FROM_KEY_END else ("key >= ? AND key < ?", [key, end])
+
+
+def shown_condition(key: bytes, *, prefix: bool) -> tuple[str, list[Any]]:
+    """As `key_condition`, without etcray's own keys unless they are named."""
+    condition, parameters = key_condition(key, prefix=prefix)
+    if not (prefix and hides_own_keys(key)):
+        return condition, parameters
+    own, bounds = key_condition(OWN_PREFIX, prefix=True)
+    return f"{condition} AND NOT ({own})", parameters + bounds
 
 
 def was_key(client: Client, key: bytes) -> bool:

@@ -82,7 +82,8 @@ class AsyncCaller:
         receipts = receipts_of(
             (os.getpid(), frozenset(self.endpoints), user, self._tls_options, self.timeout)
         )
-        self._objects = Context(self.timeout, time.monotonic, time.time_ns, self._jitter, receipts)
+        has_login = bool(identity or self._tls_options.cert)
+        self._objects = Context(self.timeout, time.monotonic, time.time_ns, self._jitter, receipts, has_login)
         self._watches = AsyncWatchStream(self._channels, self._rotation)
         self._renewer = AsyncLeaseRenewer(self._channels, self._rotation)
 

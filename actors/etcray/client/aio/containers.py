@@ -23,6 +23,7 @@ from etcray.client.objects.handles import MISSING, AsyncOperators
 from etcray.client.objects.updates import DictChange
 from etcray.client.results import KeyValue
 from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.own_keys import RECEIPTS
 
 V = TypeVar("V")
 
@@ -44,7 +45,7 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
             raise TypeError(f"a key of a dictionary is a str, not {type(key).__name__}")
         full = self._prefix + key.encode()
         if not updates.is_entry(self._prefix, full):
-            raise ValueError(f"keys below {steps.RECEIPTS.decode()} are reserved: {key!r}")
+            raise ValueError(f"keys below {RECEIPTS.decode()} are reserved: {key!r}")
         return full
 
     async def _pair(self, key: str) -> KeyValue | None:

@@ -15,6 +15,7 @@ from etcray.client.errors import SqlError
 from etcray.client.restoring import PLAN_KEYS_MAX, Difference, RestoreWrite, refusal
 from etcray.client.sql import Parameters, SqlResult
 from etcray.client.values import Data, to_bytes
+from etcray_storage.protocol.own_keys import OWN_PREFIX
 
 _T = TypeVar("_T")
 
@@ -142,7 +143,7 @@ async def plan_restore(
 ) -> AsyncRestorePlan:
     start = to_bytes(prefix)
     positive("batch_keys", batch_keys)
-    if start.startswith(restoring.OWN_PREFIX):
+    if start.startswith(OWN_PREFIX):
         raise refusal("the keys under /etcray/ belong to etcray's own objects, which are never restored")
     # This fails for a user who may read only some of the keys. SQL would hide the others in silence.
     await client._call(calls.range(start, None, {"prefix": True, "count_only": True}))

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import itertools
 import random
-import re
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -34,6 +33,7 @@ from etcray_storage import errors as store
 from etcray_storage.errors import Code
 from etcray_storage.proto import rpc_pb2
 from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.own_keys import OWN_PREFIX, SHARED_RECEIPTS, receipt_key
 
 T = TypeVar("T")
 AnOperation = TypeVar("AnOperation", bound=Operation)
@@ -60,9 +60,8 @@ LACKING_SECONDS: Final = 60.0
 WAIT_SECONDS_MAX: Final = 60.0
 """A waiter reads again after this long: etcd may drop a delete event at the compacted revision."""
 
-RECEIPTS: Final = b".etcray/"
-"""Below an object's own prefix, so that one permission covers both."""
-_RECEIPT_KEY: Final = re.compile(re.escape(RECEIPTS) + rb"[0-9a-f]+-[0-9]+\Z")
+_SHARED_RECEIPTS_FEATURE: Final = "shared receipts"
+"""A store lacks this if it refuses the client's writes below `SHARED_RECEIPTS`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,9 +128,11 @@ class Receipts:
         transactions."""
         self.lease = (0, 0.0)
         """The id of the receipts' lease, and the time until which new receipts are attached to it."""
-        self.first_prefix, self.is_shared = b"", False
-        """The object that first used that lease, and whether another has used it too."""
+        self.used_lease = 0
+        """The newest of those leases that may have a key."""
         self.is_granting = False
+        self.is_permitted = False
+        """Whether the login is known to have the permission for `SHARED_RECEIPTS`."""
         self.lacks_until: dict[str, float] = {}
         """For each of etcray's own features that the store lacks: when to try it again."""
         self.deadline_leases: dict[tuple[int, int], int] = {}
@@ -156,7 +157,9 @@ class Context:
         wall_ns: Callable[[], int],
         rng: random.Random,
         receipts: Receipts | None = None,
+        has_login: bool = False,
     ) -> None:
+        self.has_login = has_login
         self.timeout = timeout
         self.retry_seconds = timeout * RETRY_TIMEOUTS
         self.clock = clock
@@ -183,11 +186,6 @@ def object_prefix(kind: str, name: str) -> bytes:
     if not isinstance(name, str) or not name:
         raise ValueError(f"name must be a non-empty str, not {name!r}")
     return f"/etcray/{kind}/{name.replace('%', '%25').replace('/', '%2F')}/".encode()
-
-
-def is_receipt(key: bytes) -> bool:
-    """Whether the key is a receipt of any object: one dictionary may contain another."""
-    return _RECEIPT_KEY.search(key) is not None
 
 
 def positive(name: str, number: int) -> int:
@@ -381,23 +379,98 @@ class Receipt(NamedTuple):
 
 
 def with_receipt(context: Context, prefix: bytes, write: Callable[[Receipt], Steps[T]]) -> Steps[T]:
-    """Run `write` with a receipt whose key no other request uses meanwhile."""
+    """Run `write` with a receipt whose key no other request uses meanwhile.
+
+    The receipt stays out of a user's prefix, unless a permission or a quota refuses it elsewhere. A prefix
+    that contains `SHARED_RECEIPTS` keeps its own, because a transaction cannot both clear and write a key.
+
+    `write` runs again only after a refusal, which means that no copy of its request can be applied: after an
+    unanswered copy, `attempts` raises NotAnsweredError instead. So all copies that count have one receipt."""
+    is_of_user = not (prefix.startswith(OWN_PREFIX) or SHARED_RECEIPTS.startswith(prefix))
+    if not is_of_user or not (yield from _may_share(context)):
+        return (yield from _with_receipt_in(context, prefix, write))
+    sent: list[Receipt] = []
+
+    def noting(receipt: Receipt) -> Steps[T]:
+        sent.append(receipt)
+        return write(receipt)
+
     try:
-        slot = context.receipts.free_slots.pop()
+        return (yield from _with_receipt_in(context, SHARED_RECEIPTS, noting))
+    except (AccessDeniedError, ExhaustedError) as error:
+        if not sent or not (yield from _may_be_refused(context, sent[-1], error)):
+            raise
+    result = yield from _with_receipt_in(context, prefix, write)
+    context.note_lack(_SHARED_RECEIPTS_FEATURE)  # only now is it certain that the receipt was the reason
+    context.receipts.is_permitted = False
+    return result
+
+
+def _may_share(context: Context) -> Steps[bool]:
+    """A login asks first, with a deletion that never runs. If it tried the write itself, a lost refusal would
+    leave that write's outcome unknown."""
+    if context.lacks(_SHARED_RECEIPTS_FEATURE):
+        return False
+    if context.has_login and not context.receipts.is_permitted:
+        key = receipt_key(SHARED_RECEIPTS, 0, 0)
+        try:
+            yield from send(
+                context, repeatable(calls.txn(when().then(Range(key)).otherwise(Delete(key)).request()))
+            )
+        except AccessDeniedError as error:
+            if error.code is not Code.PERMISSION_DENIED:
+                raise
+            context.note_lack(_SHARED_RECEIPTS_FEATURE)
+            return False
+        context.receipts.is_permitted = True
+    return True
+
+
+def _may_be_refused(context: Context, receipt: Receipt, error: EtcrayError) -> Steps[bool]:
+    """Whether the receipt may be what the store refused. etcd applies the write that exceeds its quota, and
+    reports NO_SPACE all the same."""
+    if error.message != store.NO_SPACE.message:
+        return error.code is Code.PERMISSION_DENIED
+    stored = yield from get(context, receipt.key)
+    return stored is None or stored.value < receipt.sequence
+
+
+def _with_receipt_in(context: Context, prefix: bytes, write: Callable[[Receipt], Steps[T]]) -> Steps[T]:
+    """Run `write`, and once more with a new lease if the receipt's lease may be why it was refused."""
+    receipts = context.receipts
+    try:
+        slot = receipts.free_slots.pop()
     except IndexError:
         slot = next(context.numbers)
     try:
+        lease = yield from _receipt_lease(context)
         try:
-            return (yield from write((yield from _next_receipt(context, prefix, slot))))
+            return (yield from _with_lease(context, prefix, lease, slot, write))
         except NotFoundError:  # nothing was applied; the missing lease may be that of the receipts
             pass
         except AccessDeniedError:  # a put needs the permission to write every key of its lease
-            if not context.receipts.is_shared:
+            if lease == receipts.lease[0] != receipts.used_lease:
                 raise
-        context.receipts.lease = (0, 0.0)
-        return (yield from write((yield from _next_receipt(context, prefix, slot))))
+        if lease == receipts.lease[0]:
+            receipts.lease = (0, 0.0)
+        return (yield from _with_lease(context, prefix, (yield from _receipt_lease(context)), slot, write))
     finally:
-        context.receipts.free_slots.append(slot)
+        receipts.free_slots.append(slot)
+
+
+def _with_lease(
+    context: Context, prefix: bytes, lease: int, slot: int, write: Callable[[Receipt], Steps[T]]
+) -> Steps[T]:
+    receipt = Receipt(receipt_key(prefix, lease, slot), b"%016d" % next(context.numbers), lease)
+    receipts, may_be_applied = context.receipts, True
+    try:
+        return (yield from write(receipt))
+    except AccessDeniedError:
+        may_be_applied = False
+        raise
+    finally:
+        if may_be_applied and lease == receipts.lease[0]:
+            receipts.used_lease = lease
 
 
 def _receipt_lease(context: Context) -> Steps[int]:
@@ -414,17 +487,9 @@ def _receipt_lease(context: Context) -> Steps[int]:
         ttl = RECEIPT_LEASE_USE_SECONDS + 2 * int(context.retry_seconds + 1)
         lease = (yield from send(context, calls.grant_lease(ttl, 0))).id
         receipts.lease = (lease, context.clock() + RECEIPT_LEASE_USE_SECONDS)
-        receipts.first_prefix, receipts.is_shared = b"", False
     finally:
         receipts.is_granting = False
     return lease
-
-
-def _next_receipt(context: Context, prefix: bytes, slot: int) -> Steps[Receipt]:
-    lease, receipts = (yield from _receipt_lease(context)), context.receipts
-    receipts.first_prefix = receipts.first_prefix or prefix
-    receipts.is_shared |= prefix != receipts.first_prefix
-    return Receipt(prefix + RECEIPTS + b"%x-%d" % (lease, slot), b"%016d" % next(context.numbers), lease)
 
 
 def _commit_once(

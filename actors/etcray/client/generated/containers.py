@@ -24,6 +24,7 @@ from etcray.client.objects.updates import DictChange
 from etcray.client.results import KeyValue
 from etcray.client.sync.watch import Watch
 from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.own_keys import RECEIPTS
 
 V = TypeVar("V")
 
@@ -45,7 +46,7 @@ class Dict(Handle, Operators[V]):
             raise TypeError(f"a key of a dictionary is a str, not {type(key).__name__}")
         full = self._prefix + key.encode()
         if not updates.is_entry(self._prefix, full):
-            raise ValueError(f"keys below {steps.RECEIPTS.decode()} are reserved: {key!r}")
+            raise ValueError(f"keys below {RECEIPTS.decode()} are reserved: {key!r}")
         return full
 
     def _pair(self, key: str) -> KeyValue | None:

@@ -8,6 +8,7 @@ What it promises
 ----------------
 - A request whose answer is lost is sent again, and takes effect once, even if the first copy arrives late.
   Either the transaction's own comparison ensures that, or a receipt does (`steps.once`).
+- A dictionary's prefix has only its entries, unless the store refuses the receipt elsewhere.
 - Safety rests on comparisons in the store. Clocks only order queue items, and time delays, TTLs and rates.
 - Nothing is unpickled unless the reader chose that codec.
 - No `put`, `get`, `ack` or `acquire` receives all of a queue's items or of a semaphore's waiters.

@@ -11,7 +11,7 @@ from typing import Final, Generic, TypeVar
 from etcray.client.compare import Condition, Lease, ModRevision
 from etcray.client.core import calls, expiry, steps
 from etcray.client.core.requests import Delete, Operation, Put, Range
-from etcray.client.core.steps import RECEIPTS, Context, Pause, Steps, as_range, when
+from etcray.client.core.steps import Context, Pause, Steps, as_range, when
 from etcray.client.errors import AccessDeniedError, CompactedError, ExhaustedError
 from etcray.client.objects.errors import CodecError, FencedError
 from etcray.client.results import KeyValue, RangeResult
@@ -19,6 +19,7 @@ from etcray.client.values import prefix_end
 from etcray_storage.errors import Code
 from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.own_keys import RECEIPTS, is_receipt
 
 V = TypeVar("V")
 
@@ -124,11 +125,11 @@ def entry_name(prefix: bytes, key: bytes) -> str:
 
 
 def is_entry(prefix: bytes, key: bytes) -> bool:
-    return not key.startswith(prefix + RECEIPTS) and not steps.is_receipt(key)
+    return not key.startswith(prefix + RECEIPTS) and not is_receipt(key)
 
 
 def clear_entries(context: Context, prefix: bytes) -> Steps[None]:
-    """Delete all entries, but not the dictionary's receipts, which a retry in progress needs."""
+    """Delete all entries, but not the receipts in its prefix, which a retry in progress needs."""
     yield from steps.delete_once(context, prefix, [Delete(*part) for part in _around_receipts(prefix)])
 
 

@@ -9,7 +9,6 @@ from typing import Any, Final
 import duckdb
 
 from etcray.client import AsyncClient, AsyncWorker, Delete, Put, Version, Worker
-from etcray.client.core.steps import RECEIPTS
 from etcray_bench.catalog.survey import rows as r
 from etcray_bench.catalog.survey.rows import (
     BATCH,
@@ -28,6 +27,7 @@ from etcray_bench.catalog.survey.rows import (
     shared,
     taken,
 )
+from etcray_storage.protocol.own_keys import is_receipt
 
 LEFT_OUT: Final = {
     "It only makes a handle or a part of a request, within other rows": """Client.barrier Client.cached
@@ -82,7 +82,7 @@ def _counts_n(s: Case) -> bool:
 def _object_is_gone(s: Case) -> bool:
     """Only the receipt of the deletion is left."""
     kind = type(s.held).__name__.removeprefix("Async").lower()
-    return all(RECEIPTS in pair.key for pair in s.store.kv.get_prefix(f"/etcray/{kind}s/{s.name}/"))
+    return all(is_receipt(pair.key) for pair in s.store.kv.get_prefix(f"/etcray/{kind}s/{s.name}/"))
 
 
 def _on(make: Step, *steps: Step) -> list[Step]:

@@ -27,6 +27,7 @@ from etcray_storage.kubernetes.managers import CONTROLLER_MANAGERS, repeating_ma
 from etcray_storage.lineage import ALL_REVISIONS, NO_TIME_MS
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
 from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.own_keys import OWN_PREFIX, hides_own_keys
 from etcray_storage.query.changes.field_changes import compare
 from etcray_storage.query.changes.filters import REJECTED, SHOWN, Filter, Filters, user_of
 from etcray_storage.query.changes.pieces import (
@@ -117,7 +118,8 @@ class Search:
             text = f"cannot show {min(unknown)}: use {', '.join(CATEGORIES)} or all"
             raise QueryFailedError(Failure.INVALID, text)
         self._show |= set(CATEGORIES) if "all" in self._show else set()
-        self._show |= set() if request.key is None else {"events", "leases", "endpoints"}
+        self._show |= set() if request.key is None else {"events", "leases", "endpoints", "etcray"}
+        self._show |= set() if hides_own_keys(request.prefix or b"") else {"etcray"}
         if not (resume := _RESUME.fullmatch(request.resume or f"0:{sources.run.position + 1}:")):
             raise QueryFailedError(Failure.INVALID, "resume takes '', or the note of the entry 'more'")
         self._count = int(resume[1])
@@ -294,6 +296,9 @@ class Search:
                 compute.equal(rows["key"], COMPACTION_KEY), compute.equal(found, SHOWN)
             )
             found = compute.if_else(is_bookkeeping, "status", found)
+        if "etcray" not in self._show:
+            is_own = compute.and_(compute.starts_with(rows["key"], OWN_PREFIX), compute.equal(found, SHOWN))
+            found = compute.if_else(is_own, "etcray", found)
         is_initial = compute.and_(
             compute.less(rows["main"], self._begins), compute.not_equal(found, REJECTED)
         )

@@ -19,6 +19,7 @@ from etcray_storage.history.parts import HISTORY_ROW_GROUP_BYTES
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.lineage import DROPPED_VALUE, IMPORT_MARKER, NO_TIME_MS
 from etcray_storage.protocol.limits import HISTORY_ROW_GROUP_ROWS
+from etcray_storage.protocol.own_keys import RECEIPTS, is_receipt
 from etcray_storage.query.messages import Run
 
 GROUPS_READ_MAX: Final = 32
@@ -114,7 +115,7 @@ class Sources:
     def rows(
         self, source: int, mask: Mask | None = None, groups: Sequence[int] | None = None
     ) -> Iterator[pa.Table]:
-        """The permitted rows, in SCHEMA. Their digests are complete only after `with_digests`."""
+        """The permitted rows but receipts, in SCHEMA. Only `with_digests` completes their digests."""
         _, starts, has_digests = self.footer(source)
         groups = self._all(source) if groups is None else groups
         for first in range(0, len(groups), GROUPS_READ_MAX):
@@ -132,6 +133,9 @@ class Sources:
         mask = compute.and_(
             compute.not_equal(rows["key"], IMPORT_MARKER), compute.less_equal(rows["main"], self.run.position)
         )
+        similar = rows["key"].filter(compute.match_substring(rows["key"], RECEIPTS)).unique()
+        if receipts := list(filter(is_receipt, similar.to_pylist())):
+            mask = compute.and_not(mask, compute.is_in(rows["key"], pa.array(receipts, pa.binary())))
         if self.run.query.readable is not None:
             keys = pa.array(filter(self.may_read, rows["key"].unique().to_pylist()), pa.binary())
             mask = compute.and_(mask, compute.is_in(rows["key"], keys))

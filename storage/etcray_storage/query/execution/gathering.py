@@ -45,7 +45,7 @@ _GAP_TIMES: Final = f"""SELECT first_revision AS first, last_revision AS last,
         ELSE coalesce(min(store.dated(main, time_ms)) FILTER (main >= first_revision - 1), {1 << 62})
         END AS first_ms,
     coalesce(min(store.dated(main, time_ms)) FILTER (main > last_revision), {1 << 62}) AS end_ms
-    FROM gaps LEFT JOIN store.rows ON true GROUP BY first_revision, last_revision"""
+    FROM gaps LEFT JOIN store.all_rows ON true GROUP BY first_revision, last_revision"""
 """For each gap, the times whose newest revision is in the gap or just before it."""
 
 

@@ -29,6 +29,7 @@ CATEGORIES: Final = {
     "endpoints": "that a controller made to Endpoints or EndpointSlices",
     "status": "of status or bookkeeping alone",
     "initial": "from before the history began",
+    "etcray": "of etcray's own keys, under /etcray/",
 }
 """The changes that are hidden unless `show` names them."""
 

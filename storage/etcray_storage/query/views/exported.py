@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import Ancestor, UnknownTime
+from etcray_storage.protocol.own_keys import is_receipt_sql
 from etcray_storage.query.syntax.sql_tokens import literal
 from etcray_storage.query.views import schema
 from etcray_storage.revisions.timeline import Suspect, Timeline
@@ -24,6 +25,9 @@ SIDE_TABLES: Final = ("leases", "members", "compactions", "erasures")
 """An export copies these tables as they are at its time."""
 DIRECTORY_VARIABLE: Final = "export_directory"
 """A DuckDB variable that overrides the stored path, for an export that was moved."""
+
+IS_RECEIPT: Final = is_receipt_sql("try(decode(key))")
+"""A condition on the rows of the files. Those of 0.3 have receipts."""
 
 _ERASED: Final = """WITH covered AS (
         SELECT filename, r.key, mod_revision, op = 'put' AND value IS NOT NULL AS has_value, e.id, e.kind,

@@ -27,7 +27,7 @@ def objects(with_values: WithValues, rows: str = "store.rows") -> str:
         THEN '{json.dumps(kinds_by_resource())}'::JSON
             ->>('$."' || regexp_extract(key_text, '{KEY}', 2) || '"') END"""
     newest = f"""(SELECT key, key_text, max(main) AS main FROM {rows} WHERE NOT tombstone GROUP BY ALL)
-        JOIN (SELECT * EXCLUDE (key_text) FROM store.rows) USING (key, main)"""
+        JOIN (SELECT * EXCLUDE (key_text) FROM store.all_rows) USING (key, main)"""
     return f"""SELECT key, key_text, coalesce(any_value(head[2]), try({of_key})) AS kind,
         CASE WHEN any_value(head[2]) IS NULL THEN nullif(regexp_extract(key_text, '{KEY}', 3), '')
             ELSE any_value(head[3]) END AS namespace

@@ -17,6 +17,10 @@ Creating all views takes longer than most queries, so only those are created tha
 All of it is plain SQL, and also runs in a stock DuckDB on an export. The exception is the decoding of
 Kubernetes objects: here it calls `PYTHON_FUNCTIONS`, and an export stores its result in the column `decoded`.
 
+`store.rows` leaves out receipts, so no table has them. `store.all_rows` has them, for two uses. Times are
+looked up there, because a revision may consist of receipts alone. And rows are fetched there by keys that
+`store.rows` has given: DuckDB would take filtered rows for the smaller side of a join, and hold their values.
+
 For a user who may not read every key, `store.rows` has only the permitted rows (`readable`). Revisions, gaps,
 compactions and members are the same for all users.
 """
@@ -35,6 +39,7 @@ from etcray_storage.kubernetes import MAGIC, identity_json, object_json
 from etcray_storage.lineage import DROPPED_VALUE, Ancestor, UnknownTime
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
 from etcray_storage.protocol import deadlines
+from etcray_storage.protocol.own_keys import is_receipt_sql
 from etcray_storage.query.syntax.sql_tokens import literal
 from etcray_storage.query.views import change_log, json_paths
 from etcray_storage.query.views.kubernetes_view import kubernetes_history, objects
@@ -265,7 +270,7 @@ def statements(
     }
     if "kubernetes_history" in names:
         if has_pairs:
-            listed = objects(with_values, "(FROM store.rows SEMI JOIN store.pairs USING (key))")
+            listed = objects(with_values, "(FROM store.all_rows SEMI JOIN store.pairs USING (key))")
             of_objects = f"{pairs} JOIN ({listed}) USING (key, key_text)"
         else:
             of_objects = _pairs(objects(with_values))
@@ -280,10 +285,15 @@ def statements(
     rows = _exported_rows(exported) if exported else _rows(parts) if gap_times is None else _READABLE_ROWS
     if withheld:  # the optimizer drops the column, and so the error, if the query does not need it
         rows = rows.replace(_SHOWN["value"], f"error({literal(WITHHELD_MARK + withheld)})::BLOB AS value")
-    known = _revisions(position, gaps, gap_times, unknown_times, ancestors)
+    known = _revisions(position, gaps, gap_times, unknown_times, ancestors, is_export=bool(exported))
     checks = [_FAIL_IN_EXPORT if exported else _FAIL, *known]
     needs_checks = any("store.known_" in statement for statement in chosen)
-    return [rows, _dated(timeline.suspects), *(checks if needs_checks else ()), *chosen]
+    shown = "true" if exported else f"NOT {is_receipt_sql('key_text')}"
+    views = [
+        f"CREATE VIEW store.all_rows AS {rows}",
+        f"CREATE VIEW store.rows AS FROM store.all_rows WHERE {shown}",
+    ]
+    return [*views, _dated(timeline.suspects), *(checks if needs_checks else ()), *chosen]
 
 
 def refusal_in(message: str) -> str:
@@ -311,14 +321,14 @@ def _requests(files: Sequence[str]) -> str:
 def _rows(parts: Sequence[str]) -> str:
     tail = f"SELECT {_STORED_COLUMNS}, {KEY_TEXT}, {_NOT_DECODED} FROM store.tail"
     if not parts:
-        return f"CREATE VIEW store.rows AS {tail}"
+        return tail
     files = f"read_parquet({quoted_list(list(parts))}, hive_partitioning = false)"
     sealed = f"SELECT {_STORED_COLUMNS}, key_text, {_NOT_DECODED} FROM {files}"
-    return f"CREATE VIEW store.rows AS {sealed} UNION ALL {tail}"
+    return f"{sealed} UNION ALL {tail}"
 
 
 def _exported_rows(source: str) -> str:
-    return f"""CREATE VIEW store.rows AS SELECT mod_revision AS main, sub_revision AS sub, key, value,
+    return f"""SELECT mod_revision AS main, sub_revision AS sub, key, value,
         create_revision, version, lease, op = 'delete' AS tombstone, epoch_ms(committed_at) AS time_ms,
         CASE WHEN lease_expired THEN {_EXPIRY_AUTHOR} WHEN time_source = 'observed' THEN {_OBSERVED_AUTHOR}
             WHEN time_source = 'late' THEN {_LATE_AUTHOR} ELSE author END AS author, {KEY_TEXT},
@@ -332,8 +342,7 @@ _SHOWN: Final = {name: name for name in ROWS_SCHEMA.names} | {
 }
 _STORED_COLUMNS: Final = ", ".join(_SHOWN.values())
 _READABLE_COLUMNS: Final = ", ".join((_SHOWN | {HIDDEN: f"NULL::INTEGER AS {HIDDEN}"}).values())
-_READABLE_ROWS: Final = f"""CREATE VIEW store.rows AS
-    SELECT {_READABLE_COLUMNS}, key_text, {_NOT_DECODED} FROM store.sealed
+_READABLE_ROWS: Final = f"""SELECT {_READABLE_COLUMNS}, key_text, {_NOT_DECODED} FROM store.sealed
     UNION ALL SELECT {_READABLE_COLUMNS}, {KEY_TEXT}, {_NOT_DECODED} FROM store.tail"""
 
 
@@ -349,12 +358,16 @@ def _revisions(
     gap_times: Sequence[GapTime] | None,
     unknown_times: Sequence[UnknownTime],
     ancestors: Sequence[Ancestor],
+    *,
+    is_export: bool,
 ) -> list[str]:
     """Macros that return a revision whose state is known, or raise."""
     lost = "".join(
         f"WHEN r BETWEEN {gap.first} AND {gap.last} THEN store.fail({_refusal(gap)})\n" for gap in gaps
     )
-    if gap_times is None:
+    if is_export:
+        lost_times = _lost_in_export(gaps, position)
+    elif gap_times is None:
         lost_times = "".join(
             f"WHEN r BETWEEN {gap.first - 1} AND {gap.last} THEN store.fail({_refusal(gap)})\n"
             for gap in gaps
@@ -369,7 +382,7 @@ def _revisions(
         for span in unknown_times
     )
     if unknown_times:
-        following = "(SELECT arg_min(author, main) FROM store.rows WHERE store.dated(main, time_ms) > ms)"
+        following = "(SELECT arg_min(author, main) FROM store.all_rows WHERE store.dated(main, time_ms) > ms)"
         unknown += f"WHEN {following} = {_LATE_AUTHOR} THEN store.fail({literal(LATE_TIME.text)})"
     skipped = resumed = ""
     for one in (one for one in ancestors if one.bump > 1):
@@ -390,6 +403,19 @@ def _revisions(
     ]
 
 
+def _lost_in_export(gaps: Sequence[Gap], position: int) -> str:
+    """An export may lack the rows of the revisions next to a gap, and so their times. It refuses all times
+    between its rows around the gap. Only 'infinity' is certain to be after the last gap."""
+    cases = []
+    if gaps and (last := max(gap.last for gap in gaps)) < position:
+        cases.append(f"WHEN r <= {last} AND ms >= {LAST_TIME_MS} THEN {position}")
+    for gap in gaps:
+        before = f"(SELECT coalesce(max(main), 0) FROM store.all_rows WHERE main < {gap.first})"
+        refusal = _refusal(gap, f"greatest(r, {gap.first - 1})")
+        cases.append(f"WHEN r BETWEEN {before} AND {gap.last} THEN store.fail({refusal})")
+    return "\n".join(cases)
+
+
 def _refusal(gap: Gap, revision: str = "r") -> str:
     return (
         f"'{RETENTION_MARK}the state at revision ' || {revision} || ' is not kept: revisions {gap.first} to "
@@ -401,13 +427,15 @@ def _newest(at: str, with_values: WithValues) -> str:
     """Each key's row at a revision, if it was there."""
     rows = f"""(SELECT key, key_text, max(main) AS main FROM store.rows WHERE main <= {at}
         GROUP BY key, key_text HAVING NOT arg_max(tombstone, main))
-        JOIN (SELECT * EXCLUDE (key_text) FROM store.rows) USING (key, main)"""
+        JOIN (SELECT * EXCLUDE (key_text) FROM store.all_rows) USING (key, main)"""
     return with_values(rows, value="main")
 
 
 def _revision_at(moment: str) -> str:
     time_ms = f"epoch_ms(CASE WHEN {moment} IS NOT NULL THEN least({moment}, {_LAST_TIME}) END)"
-    newest = f"(SELECT coalesce(max(main), 1) FROM store.rows WHERE store.dated(main, time_ms) <= {time_ms})"
+    newest = (
+        f"(SELECT coalesce(max(main), 1) FROM store.all_rows WHERE store.dated(main, time_ms) <= {time_ms})"
+    )
     return f"store.known_time_revision({newest}, {time_ms})"
 
 
@@ -446,17 +474,18 @@ _PREVIOUS_COLUMNS: Final = f"""{_CHANGE_COLUMNS}, before_value AS previous_value
     store.value_json(before_value, before_main, before_decoded) AS previous_value_json,
     {_LEASE_EXPIRED} AS lease_expired, {_TIME_SOURCE}"""
 
-_LISTED_PAIRS: Final = """(FROM store.rows SEMI JOIN store.pairs USING (key, main))
+_LISTED_PAIRS: Final = """(FROM store.all_rows SEMI JOIN store.pairs USING (key, main))
     JOIN store.pairs USING (key, main)
     LEFT JOIN (SELECT key, main AS before_main, value AS before_value, decoded AS before_decoded
-               FROM store.rows SEMI JOIN (SELECT key, before_main AS main FROM store.pairs) USING (key, main))
+               FROM store.all_rows
+               SEMI JOIN (SELECT key, before_main AS main FROM store.pairs) USING (key, main))
         USING (key, before_main)"""
 
 
 def _rows_of_keys_with(deletions: Deletions | None) -> str:
     if deletions is None:
         return "store.rows"
-    return f"store.rows SEMI JOIN (SELECT key FROM store.rows WHERE {deletions.value}) USING (key)"
+    return f"store.all_rows SEMI JOIN (SELECT key FROM store.rows WHERE {deletions.value}) USING (key)"
 
 
 def _pairs(keys: str = "", deletions: Deletions | None = None) -> str:
@@ -475,9 +504,9 @@ def _pairs(keys: str = "", deletions: Deletions | None = None) -> str:
                 WINDOW before AS (PARTITION BY key, key_text ORDER BY main))
           {"WHERE tombstone" if deletions else ""})
     {join}
-    JOIN (SELECT * EXCLUDE (key_text) FROM store.rows) USING (key, main)
+    JOIN (SELECT * EXCLUDE (key_text) FROM store.all_rows) USING (key, main)
     LEFT JOIN (SELECT key, main AS before_main, value AS before_value, decoded AS before_decoded
-               FROM store.rows) USING (key, before_main)"""
+               FROM store.all_rows) USING (key, before_main)"""
 
 
 # Deletions are excluded in the aggregates. A filter on the rows would make DuckDB take them for the smaller
@@ -490,17 +519,17 @@ _CHANGED_KEYS: Final = f"""(
         WHERE main > (SELECT least(old_bound, new_bound) FROM bounds)
           AND main <= (SELECT greatest(old_bound, new_bound) FROM bounds)),
     old_mains AS (
-        SELECT key, max(main) AS main FROM store.rows SEMI JOIN touched USING (key)
+        SELECT key, max(main) AS main FROM store.all_rows SEMI JOIN touched USING (key)
         WHERE main <= (SELECT old_bound FROM bounds) GROUP BY key HAVING NOT arg_max(tombstone, main)),
     new_mains AS (
-        SELECT key, max(main) AS main FROM store.rows SEMI JOIN touched USING (key)
+        SELECT key, max(main) AS main FROM store.all_rows SEMI JOIN touched USING (key)
         WHERE main <= (SELECT new_bound FROM bounds) GROUP BY key HAVING NOT arg_max(tombstone, main)),
     old_rows AS (
         SELECT key, key_text, value, decoded, main
-        FROM store.rows SEMI JOIN old_mains USING (key, main)),
+        FROM store.all_rows SEMI JOIN old_mains USING (key, main)),
     new_rows AS (
         SELECT key, key_text, value, decoded, main
-        FROM store.rows SEMI JOIN new_mains USING (key, main))
+        FROM store.all_rows SEMI JOIN new_mains USING (key, main))
     SELECT key, coalesce(o.key_text, n.key_text) AS key_text,
         o.main AS old_main, o.value AS old_value, o.decoded AS old_decoded,
         n.main AS new_main, n.value AS new_value, n.decoded AS new_decoded
@@ -525,11 +554,11 @@ _TOUCHED_KEYS: Final = f"""(
 # It is not the default, because DuckDB may hold all values in memory for its joins.
 _CORRELATED_KEYS: Final = f"""(
     SELECT key, {KEY_TEXT}, {_main_at("old_bound")} AS old_main, {_main_at("new_bound")} AS new_main
-    FROM {_TOUCHED_KEYS} JOIN (SELECT key, main, tombstone FROM store.rows) USING (key)
+    FROM {_TOUCHED_KEYS} JOIN (SELECT key, main, tombstone FROM store.all_rows) USING (key)
     GROUP BY key HAVING old_main IS DISTINCT FROM new_main)
-    LEFT JOIN (SELECT key, main AS old_main, value AS old_value, decoded AS old_decoded FROM store.rows)
+    LEFT JOIN (SELECT key, main AS old_main, value AS old_value, decoded AS old_decoded FROM store.all_rows)
         USING (key, old_main)
-    LEFT JOIN (SELECT key, main AS new_main, value AS new_value, decoded AS new_decoded FROM store.rows)
+    LEFT JOIN (SELECT key, main AS new_main, value AS new_value, decoded AS new_decoded FROM store.all_rows)
         USING (key, new_main)"""
 
 

@@ -28,7 +28,7 @@ const SHOWN_MS = 3_600_000;
  */
 export function open(place, signal) {
   /** @type {Extent} */
-  let extent = { first: 1, last: 1, oldest: 0, newest: 0, begins: 0, ends: 0, bars: [] };
+  let extent = { first: 1, last: 1, seen: 1, oldest: 0, newest: 0, begins: 0, ends: 0, bars: [] };
   let address = new URLSearchParams();
   let shown = "";
   let zoomed = "";
@@ -134,7 +134,7 @@ export function open(place, signal) {
     await read(signal);
     isRead = true;
     await show().catch(failed);
-    return extent.last;
+    return extent.seen;
   };
   const start = async () => {
     isFollowing = true;

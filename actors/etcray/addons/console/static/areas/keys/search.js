@@ -11,14 +11,17 @@ const FOUND_MAX = 200;
 const AROUND = 40;
 /** Matches a Kubernetes Secret, as protobuf or JSON. No part of its value is shown. */
 const SECRET = String.raw`(?s)^k8s.{5}v1..Secret|"kind":\s*"Secret"`;
+/** Keys under this prefix are found only by a text that names it. */
+const OWN = "/etcray";
 
 const QUERY = `
   SELECT key, strpos(lower(key_text), lower($text)) > 0 AS is_name,
     CASE WHEN strpos(lower(value_text), lower($text)) > 0 AND NOT regexp_matches(value_text, '${SECRET}') THEN
       substr(value_text, greatest(1, strpos(lower(value_text), lower($text)) - ${AROUND}), length($text) + ${2 * AROUND})
-    END AS part
+    END AS part,
+    coalesce(starts_with(key_text, '${OWN}/'), false) AND NOT contains(lower($text), '${OWN}') AS is_hidden
   FROM kv WHERE contains(lower(key_text), lower($text)) OR contains(lower(value_text), lower($text))
-  ORDER BY is_name DESC, key LIMIT ${FOUND_MAX + 1}`;
+  ORDER BY is_hidden, is_name DESC, key LIMIT ${FOUND_MAX + 1}`;
 
 /**
  * Show the matches, or nothing for an empty search.
@@ -33,7 +36,9 @@ export async function showFound(place, text, signal) {
   }
   fill(place, element("p", { class: "quiet", "aria-busy": "true" }, "Searching…"));
   try {
-    const { rows } = await sql(QUERY, { text }, { signal });
+    const { rows: found } = await sql(QUERY, { text }, { signal });
+    const rows = found.filter(([, , , isHidden]) => !isHidden);
+    const hidden = rows.length < found.length && `. Not shown: matches in etcray's own keys. To find those, begin the search with ${OWN}/`;
     const links = rows.slice(0, FOUND_MAX).map(([key, , part]) =>
       element(
         "li",
@@ -43,7 +48,7 @@ export async function showFound(place, text, signal) {
       ),
     );
     const number = rows.length > FOUND_MAX ? `the first ${FOUND_MAX}` : count(rows.length);
-    fill(place, element("p", { class: "quiet", role: "status" }, `Found: ${number}`), element("ul", { class: "plain" }, links));
+    fill(place, element("p", { class: "quiet", role: "status" }, `Found: ${number}`, hidden), element("ul", { class: "plain" }, links));
   } catch (error) {
     if (!signal.aborted) {
       fill(place, showError(error));

@@ -19,7 +19,7 @@ const CHANGES_MAX = 500;
 const NAMES_AGE_MS_MAX = 60_000;
 /** With their placeholders. */
 const FILTERS = { namespace: "all", kind: "all, or !Pod", manager: "all" };
-const CATEGORIES = { events: "Events", leases: "Leases", endpoints: "Endpoints", status: "Status", initial: "Initial keys" };
+const CATEGORIES = { events: "Events", leases: "Leases", endpoints: "Endpoints", status: "Status", initial: "Initial keys", etcray: "/etcray/" };
 
 export class Changes {
   #title = element("h2");

@@ -15,6 +15,7 @@ const SLASH = 0x2f;
  * @typedef {object} Extent
  * @property {number} first The oldest revision whose state is known.
  * @property {number} last
+ * @property {number} seen The newest revision. It is later than `last` if it changed only receipts.
  * @property {number} oldest The time of the oldest retained change, in milliseconds since 1970.
  * @property {number} newest
  * @property {number} begins The time at which the histogram begins.
@@ -33,10 +34,10 @@ export async function readExtent(zoom, signal) {
       count(*) AS writes, any_value(oldest), any_value(newest), any_value(begins), any_value(ends), any_value(last),
       (SELECT coalesce(max(last_revision) + 1, 1) FROM gaps WHERE first_revision <= 2)
     FROM changes, whole GROUP BY bar ORDER BY bar`;
-  const { rows } = await sql(query, zoom, { signal });
+  const { rows, revision } = await sql(query, zoom, { signal });
   const [, , oldest = 0, newest = 0, begins = 0, ends = 0, last = 1, first = 1] = rows[0] ?? [];
   const found = new Map(rows.map(([bar, writes]) => [bar, writes]));
-  return { first, last, oldest, newest, begins, ends, bars: Array.from({ length: BARS }, (_, bar) => found.get(bar) ?? 0) };
+  return { first, last, seen: revision, oldest, newest, begins, ends, bars: Array.from({ length: BARS }, (_, bar) => found.get(bar) ?? 0) };
 }
 
 /** @typedef {{ revision: number, ms: number }} Point */
