@@ -18,6 +18,7 @@ from etcray import Client
 from etcray.cli.history.tables import render
 from etcray.cli.main import app
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
+from etcray_storage.protocol import lock_holders
 from tests.addons.postgres.serving import serving
 from tests.examples.blocks import examples
 from tests.history.model import Model, open_store
@@ -42,15 +43,38 @@ STORY: Final[list[tuple[str, dict[str, str | None]]]] = [
 EXPIRY: Final = "12:01:45"
 
 
+LOCK_STORY: Final = [
+    ("12:00:00", 0xA1, lock_holders.encode("w1", 4711)),
+    ("12:00:05", 0xB2, lock_holders.encode("w2", 902)),
+    ("12:00:20", 0xC3, b""),
+    ("12:00:30", 0xA1, None),
+    ("12:00:50", 0xC3, None),
+    (EXPIRY, 0xB2, None),
+]
+"""The leases that ask for a lock, and leave it."""
+
+
+def change_at(model, time, changes, lease=0):
+    at = datetime.fromisoformat(f"2026-03-02 {time}").replace(tzinfo=UTC)
+    model.change(changes, int(at.timestamp() * 1000) - model.time_ms, lease)
+    if time == EXPIRY:
+        model.rows[-1] = model.rows[-1]._replace(author=EXPIRY_AUTHOR)
+
+
+def told_of_locks(directory):
+    model, store = Model(), open_store(directory)
+    for time, lease, value in LOCK_STORY:
+        change_at(model, time, {b"/locks/report/%x" % lease: value}, lease)
+    store.append(model.batch(1, model.revision))
+    return store
+
+
 def told(directory):
     """A store that holds the story, half of it sealed."""
     model = Model()
     for time, changes in STORY:
-        at = datetime.fromisoformat(f"2026-03-02 {time}").replace(tzinfo=UTC)
         encoded = {key.encode(): None if value is None else value.encode() for key, value in changes.items()}
-        model.change(encoded, pause_ms=int(at.timestamp() * 1000) - model.time_ms)
-        if time == EXPIRY:
-            model.rows[-1] = model.rows[-1]._replace(author=EXPIRY_AUTHOR)
+        change_at(model, time, encoded)
     for record in recorded():
         if record.key == "/registry/deployments/shop/web":
             model.change({record.key.encode(): record.value}, pause_ms=60_000)
@@ -78,15 +102,16 @@ def parsed(text, like):
 
 
 @pytest.mark.slow
-def test_each_question_has_the_manuals_answer_in_all_three_ways(tmp_path):
+@pytest.mark.parametrize(("tell", "asked"), [(told, slice(10)), (told_of_locks, slice(10, 11))])
+def test_each_question_has_the_manuals_answer_in_all_three_ways(tmp_path, tell, asked):
     *questions, _of_the_audit_log = examples("sql.md", "sql")
     shown = re.findall(r"```text\n(.*?)```", (DOCS / "sql.md").read_text(), re.DOTALL)
-    assert len(questions) == len(shown) == 10
-    store = told(tmp_path / "store")
+    assert len(questions) == len(shown) == 11
+    store = tell(tmp_path / "store")
     with serving(store) as port, Client(port.gateway.address) as client:
         command = ["history", "export", str(tmp_path / "export"), f"--endpoints={port.gateway.address}"]
         assert CliRunner().invoke(app, command, catch_exceptions=False).exit_code == 0
-        for sql, output in zip(questions, shown, strict=True):
+        for sql, output in zip(questions[asked], shown[asked], strict=True):
             result = client.sql(sql, time_zone="UTC")
             expected = result.fetchall()
             assert expected, sql

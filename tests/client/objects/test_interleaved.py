@@ -143,7 +143,7 @@ def test_a_semaphore_is_bounded_fair_and_misses_no_wakeup(kv, seed, monkeypatch)
     def use(context, patience):
         loan = Loan(context, TTL, is_patient=True)
         with suppress(LockTimeoutError):
-            held = yield from permits.acquire(context, b"/p/", size, loan, context.deadline(patience))
+            held = yield from permits.acquire(context, b"/p/", size, loan, b"me", context.deadline(patience))
             yield from work(context, held)
             assert (yield from held.release())
 
@@ -153,7 +153,8 @@ def test_a_semaphore_is_bounded_fair_and_misses_no_wakeup(kv, seed, monkeypatch)
         holders = [pair.lease for pair in pairs if b"/holders/" in pair.key]
         assert len(holders) == len(set(holders)) <= size
         assert not waiting or set(holders) - holding <= {waiting[0]}
-        waiting, holding = [pair.lease for pair in pairs if pair.value == b"waiting"], set(holders)
+        waiting, holding = [pair.lease for pair in pairs if b"/waiters/" in pair.key], set(holders)
+        assert [pair.lease for pair in pairs if b"/clients/" in pair.key] == holders
         assert holding.isdisjoint(waiting)
 
     world.invariant = check
@@ -174,7 +175,7 @@ def test_a_lock_has_one_holder_in_order_of_arrival(kv, seed):
 
     def use(context, patience):
         name, loan = context.random.choice("aab"), Loan(context, TTL, is_patient=False)
-        yield from work(context, (yield from recipes.acquire(context, name, loan, patience)))
+        yield from work(context, (yield from recipes.acquire(context, name, loan, b"me", patience)))
         assert (yield from loan.end(recipes.leave(name, loan.lease.id)))
 
     contend(world, use)
@@ -187,7 +188,7 @@ def test_a_release_wakes_a_fixed_number_of_waiters(kv, seed):
 
     def use(context):
         loan = Loan(context, TTL, is_patient=True)
-        held = yield from permits.acquire(context, b"/p/", 3, loan, context.deadline(None))
+        held = yield from permits.acquire(context, b"/p/", 3, loan, b"me", context.deadline(None))
         yield Pause(1.0)
         yield from held.release()
 

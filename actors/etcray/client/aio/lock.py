@@ -16,6 +16,7 @@ from etcray.client.aio.object_base import run
 from etcray.client.aio.watch import AsyncWatch
 from etcray.client.core import recipes
 from etcray.client.core.forks import PARENT
+from etcray.client.core.holders import this_process
 from etcray.client.core.leases import OwnedLease, logger
 from etcray.client.core.loans import Loan
 from etcray.client.core.recipes import PlaceHolder
@@ -113,7 +114,9 @@ class AsyncLock(_Contender):
             source = self._given.lease
             source.check_process()
         try:
-            place = await run(self._client, recipes.acquire(context, self.name, source, timeout))
+            place = await run(
+                self._client, recipes.acquire(context, self.name, source, this_process(), timeout)
+            )
             self._session = AsyncSession._around(source.lease) if isinstance(source, Loan) else self._given
             self._place = place
         except BaseException:

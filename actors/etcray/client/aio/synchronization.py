@@ -12,6 +12,7 @@ from etcray.client.aio.lease import AsyncGrantedLease, leave_block
 from etcray.client.aio.object_base import AsyncHandle
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import steps
+from etcray.client.core.holders import this_process
 from etcray.client.core.leases import logger
 from etcray.client.core.loans import Loan
 from etcray.client.errors import EtcrayError, LeaseLostError, LockLostError
@@ -47,8 +48,9 @@ class AsyncSemaphore(AsyncHandle):
         context = self._context
         deadline = context.deadline(self._timeout if timeout is None else timeout)
         loan = Loan(context, self._ttl, is_patient=True)
+        protocol = permits.acquire(context, self._prefix, self.permits, loan, this_process(), deadline)
         try:
-            held = await self._run(permits.acquire(context, self._prefix, self.permits, loan, deadline))
+            held = await self._run(protocol)
         except BaseException:
             await _give_up(lambda: self._run(loan.abort()))
             raise

@@ -10,7 +10,7 @@
     leases            when leases are renewed, and when they are lost; losses: reports that
     standby           renews queue leases from a second process, standby_program, while the GIL is held
     steps             protocols as generators, and transactions that apply exactly once
-    recipes           locks and elections as such protocols
+    recipes           locks and elections as such protocols; holders: this process's name in a lock
     loans             lends leases to locks and permits, one holder after another
     sharing           what the clients of one process share; lanes: which connection a call takes
     threads           background threads that need no lock of the program's threads

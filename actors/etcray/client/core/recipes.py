@@ -4,7 +4,8 @@
 The keys are those of etcd's Go package `concurrency`, so its users, such as `etcdctl lock` and `elect`, share
 the queue with this client:
 
-1. Each contender puts the key `name/<lease in hexadecimal>` with its lease, unless the key exists.
+1. Each contender puts the key `name/<lease in hexadecimal>` with its lease, unless the key exists. A
+   lock's value names the process (`lock_holders`), and an election's is the user's.
 2. The contender whose key was created first holds the lock, or leads. The key's create revision is the place
    in the queue, and the fencing token: it grows from holder to holder.
 3. Each of the others waits for the deletion of the newest key that is older than its own, and then reads
@@ -108,15 +109,15 @@ class PlaceHolder:
 
 
 def acquire(
-    context: Context, name: Data, source: OwnedLease | Loan, timeout: float | None
+    context: Context, name: Data, source: OwnedLease | Loan, holder: bytes, timeout: float | None
 ) -> Steps[Place | None]:
     """Wait for the lock, with a session's lease or a loan; None after `timeout` seconds. A caller that does
     not get it has to `leave`. Raises LeaseLostError."""
     deadline = context.deadline(None if timeout is None else max(0.0, timeout))
     if isinstance(source, Loan):
-        entered = yield from source.begin(lambda: source.send(_enter(name, source.lease, b"")))
+        entered = yield from source.begin(lambda: source.send(_enter(name, source.lease, holder)))
         return (yield from _await_turn(context, entered, source.lease, deadline))
-    return (yield from _await_turn(context, (yield _enter(name, source, b"")), source, deadline))
+    return (yield from _await_turn(context, (yield _enter(name, source, holder)), source, deadline))
 
 
 def leave(name: Data, lease_id: int) -> calls.Call[bool]:

@@ -12,6 +12,7 @@ from typing import Self
 
 from etcray.client.core import recipes
 from etcray.client.core.forks import PARENT
+from etcray.client.core.holders import this_process
 from etcray.client.core.leases import OwnedLease, logger
 from etcray.client.core.loans import Loan
 from etcray.client.core.recipes import PlaceHolder
@@ -113,7 +114,7 @@ class Lock(_Contender):
             source = self._given.lease
             source.check_process()
         try:
-            place = run(self._client, recipes.acquire(context, self.name, source, timeout))
+            place = run(self._client, recipes.acquire(context, self.name, source, this_process(), timeout))
             self._session = Session._around(source.lease) if isinstance(source, Loan) else self._given
             self._place = place
         except BaseException:

@@ -9,6 +9,7 @@ from typing import Self, cast
 
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import steps
+from etcray.client.core.holders import this_process
 from etcray.client.core.leases import logger
 from etcray.client.core.loans import Loan
 from etcray.client.errors import EtcrayError, LeaseLostError, LockLostError
@@ -48,8 +49,9 @@ class Semaphore(Handle):
         context = self._context
         deadline = context.deadline(self._timeout if timeout is None else timeout)
         loan = Loan(context, self._ttl, is_patient=True)
+        protocol = permits.acquire(context, self._prefix, self.permits, loan, this_process(), deadline)
         try:
-            held = self._run(permits.acquire(context, self._prefix, self.permits, loan, deadline))
+            held = self._run(protocol)
         except BaseException:
             _give_up(lambda: self._run(loan.abort()))
             raise

@@ -2,7 +2,8 @@
 """The protocol of a semaphore.
 
     holders/N      one per permit in use, N below `permits`; its value is `permits`
-    waiters/NAME   one per waiter, with version 1; its create revision is its ticket
+    clients/N      names the process that has `holders/N` (`lock_holders`), and lives as long as that key
+    waiters/NAME   one per waiter, with version 1; its create revision is its ticket; it names the process
     tail           the name of the newest waiter
     granted        the ticket that was served last
 
@@ -12,6 +13,8 @@
 3. A waiter in a long queue watches only its predecessor, which the previous value of `tail` names, until
    `granted` has reached that ticket. If the predecessor gives up instead, a sorted range finds the next one.
 4. The first waiter exchanges its key for a free one in `holders/`. Deleting that releases the permit.
+
+All values in `holders/` are compared with `permits`, so the holder's name needs a key of its own.
 
 Every step may be repeated. A waiter knows its predecessor only by its name, so no name is used twice.
 Clients up to 3668e8d9 kept their key in `waiters/`, with version 2, while they held a permit. Such a key
@@ -53,17 +56,24 @@ class Held:
 
     def release(self) -> Steps[bool]:
         """False if the permit was lost with its lease."""
-        return self.loan.end(_removal(self.key, self.fencing_token))
+        return self.loan.end(_removal(self.key, self.fencing_token, Delete(_client_key(self.key))))
 
 
-def _removal(key: bytes, create_revision: int) -> calls.Call[bool]:
-    call = calls.txn(when(CreateRevision(key) == create_revision).then(Delete(key)).request())
+def _client_key(holder_key: bytes) -> bytes:
+    prefix, _, number = holder_key.rpartition(b"holders/")
+    return prefix + b"clients/" + number
+
+
+def _removal(key: bytes, create_revision: int, *also: Delete) -> calls.Call[bool]:
+    call = calls.txn(when(CreateRevision(key) == create_revision).then(Delete(key), *also).request())
     return calls.mapped(call, lambda answer: answer.succeeded)
 
 
-def acquire(context: Context, prefix: bytes, permits: int, loan: Loan, deadline: float) -> Steps[Held]:
+def acquire(
+    context: Context, prefix: bytes, permits: int, loan: Loan, holder: bytes, deadline: float
+) -> Steps[Held]:
     """Raises LockTimeoutError, LeaseLostError or PreconditionError; the caller then aborts the loan."""
-    return _Applicant(context, prefix, permits, loan).acquire(deadline)
+    return _Applicant(context, prefix, permits, loan, holder).acquire(deadline)
 
 
 def _innermost(answer: TxnResult) -> Sequence[Any]:
@@ -75,8 +85,9 @@ def _innermost(answer: TxnResult) -> Sequence[Any]:
 class _Applicant:
     """One call of `acquire`. What it knows of the others only decides when it tries; the store checks."""
 
-    def __init__(self, context: Context, prefix: bytes, permits: int, loan: Loan) -> None:
+    def __init__(self, context: Context, prefix: bytes, permits: int, loan: Loan, holder: bytes) -> None:
         self._context, self._prefix, self._permits, self._loan = context, prefix, permits, loan
+        self._holder = holder
         self._holders, self._waiters = prefix + b"holders/", prefix + b"waiters/"
         self._granted = prefix + b"granted"
         self._key = b""
@@ -120,7 +131,7 @@ class _Applicant:
         holds_none, state = Lease(self._holders, prefix=True) != lease, self._state()
         joining = when(CreateRevision(self._key) == 0, holds_none).otherwise(*state)
         joining.then(Put(self._prefix + b"tail", name, prev_kv=True))
-        joining.then(Put(self._key, b"waiting", lease=lease), *state)
+        joining.then(Put(self._key, self._holder, lease=lease), *state)
         nobody_waits = [Version(self._waiters + start, prefix=True) != 1 for start in (b"0-", b"")]
         return self._try_keys([*nobody_waits, holds_none], TRIED_KEYS_MAX, [], [Nested(joining)])
 
@@ -163,7 +174,8 @@ class _Applicant:
         keys = sorted((self._holders + b"%d" % number for number in sample), key=self._used.__contains__)
         trying = otherwise
         for key in reversed(keys[:count]):
-            taking = [Put(key, value, lease=lease), *also, Range(key)]
+            naming = Put(_client_key(key), self._holder, lease=lease)
+            taking = [Put(key, value, lease=lease), naming, *also, Range(key)]
             trying = [Nested(when(CreateRevision(key) == 0).then(*taking).otherwise(*trying))]
         # A comparison of values fails if there is no key, so an unused semaphore needs its own branch.
         if_unused = when(CreateRevision(self._holders, prefix=True) == 0, *conditions)

@@ -124,6 +124,7 @@ class Instances:
             with_values=value_lookup.looked_up if lookups else value_lookup.joined,
             deletions=deletions,
             ancestors=run.lineage.ancestors,
+            readable=run.query.readable,
         )
         if run.query.readable is None:
             made = define(run.parts, request_files=run.request_files)

@@ -41,7 +41,7 @@ from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
 from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.own_keys import is_receipt_sql
 from etcray_storage.query.syntax.sql_tokens import literal
-from etcray_storage.query.views import change_log, json_paths
+from etcray_storage.query.views import change_log, json_paths, lock_view
 from etcray_storage.query.views.kubernetes_view import kubernetes_history, objects
 from etcray_storage.query.views.value_lookup import WithValues, joined
 from etcray_storage.revisions.timeline import Suspect, Timeline
@@ -58,6 +58,7 @@ TABLES: Final = {
     "history_with_previous": "history, with each key's previous value",
     "kv": "current keys and values",
     "lifetimes": "each period in which a key existed, from creation to its deletion",
+    "locks": "each request for a lock or a permit, with its holder, wait, duration and outcome",
     "kubernetes_history": "every change of every Kubernetes object, decoded, with its field manager",
     "leases": "current leases",
     "members": "current cluster members",
@@ -101,7 +102,7 @@ NOT_EXPORTED: Final = frozenset({"change_log"})
 """An export lacks `change_log`, because that compares values in Python."""
 
 OF_REVISIONS: Final = frozenset(
-    {"history", "history_with_previous", "history_of", "prefixes", "lifetimes", "kubernetes_history"}
+    {"history", "history_with_previous", "history_of", "prefixes", "lifetimes", "locks", "kubernetes_history"}
 )
 """Tables that a gap makes incomplete. States are complete outside a gap, and refused inside."""
 
@@ -114,7 +115,18 @@ WITH_TIMES: Final = (OF_REVISIONS - {"prefixes"}) | {"kv", "kv_at", "kv_as_of"}
 OF_TIMES: Final = frozenset({"kv_as_of", "changes", "revision_at"})
 """Functions that take a time, and so need `GapTime`."""
 
-TIME_COLUMNS: Final = frozenset({"committed_at", "created_at", "deleted_at", "duration"})
+TIME_COLUMNS: Final = frozenset(
+    {
+        "committed_at",
+        "created_at",
+        "deleted_at",
+        "duration",
+        "requested_at",
+        "acquired_at",
+        "ended_at",
+        "wait",
+    }
+)
 """The columns that come from the times of revisions."""
 
 _OF_VALUES: Final = re.compile(r"(previous_|old_|new_)?value(_text|_json)?")
@@ -148,6 +160,7 @@ _EXPIRY_AUTHOR: Final = f"decode(unhex('{EXPIRY_AUTHOR.encode().hex()}'))"
 _OBSERVED_AUTHOR: Final = f"decode(unhex('{OBSERVED_AUTHOR.encode().hex()}'))"
 _LATE_AUTHOR: Final = f"decode(unhex('{LATE_AUTHOR.encode().hex()}'))"
 _IS_OWN: Final = f"author NOT IN ({_OBSERVED_AUTHOR}, {_LATE_AUTHOR})"
+_USER: Final = f"CASE WHEN author = {_EXPIRY_AUTHOR} THEN '' WHEN {_IS_OWN} THEN author END"
 _IS_ON_TIME: Final = f"author IS DISTINCT FROM {_LATE_AUTHOR}"
 _LEASE_EXPIRED: Final = f"""CASE WHEN tombstone AND sub IS DISTINCT FROM {LOST_DELETION_SUB} AND {_IS_OWN}
     THEN author = {_EXPIRY_AUTHOR} END"""
@@ -161,7 +174,7 @@ computed from the rows."""
 _PAIR_COLUMNS: Final = f"""key, value, key_text, try(decode(value)) AS value_text,
     store.value_json(value, main, decoded) AS value_json, main AS mod_revision, sub AS sub_revision,
     create_revision, version, lease{{op}}, make_timestamptz(time_ms * 1000) AS committed_at,
-    CASE WHEN author = {_EXPIRY_AUTHOR} THEN '' WHEN {_IS_OWN} THEN author END AS author"""
+    {_USER} AS author"""
 _STATE_COLUMNS: Final = f"{_PAIR_COLUMNS.format(op='')}, {_TIME_SOURCE}"
 _STATE_TYPES: Final = (
     "BLOB BLOB VARCHAR VARCHAR JSON BIGINT INTEGER BIGINT BIGINT BIGINT TIMESTAMPTZ VARCHAR VARCHAR"
@@ -198,7 +211,13 @@ def may_use_times(sql: str) -> bool:
 
 def may_read_values(tables: Set[str], columns: Set[str]) -> bool:
     """Whether a statement with these names of tables and columns may read values. `*` is any column."""
-    if not tables & (OF_REVISIONS | OF_STATES) - {"change_log", "revision_at", "lifetimes", "leases"}:
+    if not tables & (OF_REVISIONS | OF_STATES) - {
+        "change_log",
+        "revision_at",
+        "lifetimes",
+        "locks",
+        "leases",
+    }:
         return False
     return "kubernetes_history" in tables or "*" in columns or any(map(_OF_VALUES.fullmatch, columns))
 
@@ -232,6 +251,7 @@ def statements(
     with_values: WithValues = joined,
     deletions: Deletions | None = None,
     ancestors: Sequence[Ancestor] = (),
+    readable: Sequence[tuple[bytes, bytes]] | None = None,
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
@@ -243,7 +263,7 @@ def statements(
     `history_with_previous` and `kubernetes_history` have only the changes that the relation `store.pairs`
     lists. With `deletions`, `history_with_previous` and `lifetimes` may lack the rows that are not about such
     a deletion. See `narrowing` for both. The revisions that the restores of `ancestors` skipped have no
-    state."""
+    state. `readable` are the key ranges of a user who may not read all rows."""
     identity = "decoded" if exported else "identify_kubernetes(value)"
     pairs = _LISTED_PAIRS if has_pairs else _pairs(deletions=deletions)
     with_both = partial(with_values, value="main", before_value="before_main")
@@ -259,7 +279,7 @@ def statements(
         "expires_at": _EXPIRES_AT,
         "history_of": _history_of(with_values),
         "prefixes": _PREFIXES,
-        "lifetimes": _LIFETIMES.format(rows=_rows_of_keys_with(deletions)),
+        "lifetimes": f"CREATE VIEW lifetimes AS {_LIFETIMES.format(rows=_rows_of_keys_with(deletions))}",
         "store.differences": json_paths.DIFFERENCES,
         "changed_paths": json_paths.CHANGED_PATHS,
         "json_changes": json_paths.JSON_CHANGES,
@@ -279,6 +299,9 @@ def statements(
         )
     wanted = set(names).union(*(_NEEDS.get(name, ()) for name in names))
     chosen = [statement for name, statement in made.items() if name in wanted]
+    if "locks" in names:
+        lives = _LIFETIMES.format(rows=lock_view.ROWS_BELOW)
+        chosen += lock_view.statements(lives, _USER, gaps, ancestors, readable)
     if any("store.value_json" in statement for statement in chosen):
         decoded = "decoded" if exported else "decode_kubernetes(value, main)"
         chosen.insert(0, _json_macro("value_json", "value, main, decoded", decoded))
@@ -606,7 +629,7 @@ _PREFIXES: Final = """CREATE MACRO prefixes(depth) AS TABLE
     FROM newest GROUP BY prefix ORDER BY prefix"""
 
 # The window sorts one row for each life and each deletion, instead of all changes.
-_LIFETIMES: Final = f"""CREATE VIEW lifetimes AS
+_LIFETIMES: Final = f"""
     SELECT key, key_text, create_revision, make_timestamptz(created_ms * 1000) AS created_at,
         CASE WHEN after.tombstone THEN after.main END AS delete_revision,
         CASE WHEN after.tombstone THEN make_timestamptz(after.time_ms * 1000) END AS deleted_at,
