@@ -25,7 +25,7 @@ export class Moment {
   #number = element("input", { type: "number", min: 1, step: 1 });
   #clock = element("input", { type: "datetime-local", step: 1 });
   /** @type {Extent} */
-  #extent = { first: 1, last: 1, oldest: 0, newest: 0, begins: 0, ends: 0, bars: [] };
+  #extent = { first: 1, last: 1, seen: 1, oldest: 0, newest: 0, begins: 0, ends: 0, bars: [] };
   /** @type {Point} */
   #point = { revision: 1, ms: 0 };
   #isDragged = false;
