@@ -72,6 +72,8 @@ def test_a_launcher_whose_options_no_longer_fit_stays_and_says_why_once(record, 
         ({"process_started": 1.0}, VERSION, None),
         ({"endpoints": ("127.0.0.1:1",)}, VERSION, None),
     ],
+    # The version differs between the two installations of .ci/run, which knows a test by its name.
+    ids=lambda value: "installed" if value == VERSION else None,
 )
 def test_only_a_living_launcher_of_another_version_is_named(record, changes, cluster, condition):
     run_file.write(replace(record, **changes))
