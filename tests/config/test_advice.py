@@ -75,6 +75,7 @@ def accepted_after_advice(row: Option, text: str, steps: int = 0) -> Iterator[st
         yield from accepted_after_advice(row, corrected, steps + 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", TYPES.values(), ids=lambda row: row.name)
 def test_advice_can_be_followed_and_is_never_broader(row: Option) -> None:
     draw = random.Random(row.name)

@@ -32,7 +32,9 @@ def diverge(simulation: Simulation, host: Host) -> int:
     return int(machine.applied_index) + 1
 
 
-@pytest.mark.parametrize("seed", range(CLUSTERS))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, CLUSTERS))]
+)
 def test_a_member_that_silently_diverges_is_named_within_a_heartbeat(seed: int) -> None:
     profile = profile_named("calm")
     with substituted(ObservedRaft, ObservedMachine, profile.raft_limits) as replacements:

@@ -59,6 +59,7 @@ def test_an_addition_is_one_request_and_an_ordinary_put(kv, request, monkeypatch
         assert sent[-2:] == ["Range", "Txn"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_each_addition_counts_once_when_only_some_gateways_know_the_command(local, seed, monkeypatch):
     monkeypatch.setattr(steps, "LACKING_SECONDS", 0.01)

@@ -175,6 +175,7 @@ def test_an_entry_with_a_ttl_is_no_contender_for_a_lock(kv):
         assert lock.fencing_token
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_the_size_and_the_truth_of_a_dictionary_agree_with_its_entries(kv, seed, monkeypatch):
     for name in ("PAGE_KEYS_MAX", "PAGE_KEYS_FIRST", "PEEK_KEYS"):
