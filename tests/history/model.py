@@ -110,6 +110,13 @@ def open_store(directory: Path, retention: Retention | None = None, now_ms: int 
     return HistoryStore.open(directory, "cafe", retention or Retention(), lambda: now_ms)
 
 
+def drop_through(store: HistoryStore, revision: int) -> None:
+    """Give the store the retention that ends there, which is exact for up to 20 later revisions."""
+    store.retention = Retention(revisions=store.position - revision)
+    while store.forget():
+        pass
+
+
 def ask(
     store: HistoryStore,
     sql: str,
@@ -145,6 +152,7 @@ def ask(
             part_ranges=[(part.first_revision, part.last_revision) for part in snapshot.sealed],
             part_rows=[part.rows for part in snapshot.sealed],
             part_times=[part.time_ms_max for part in snapshot.sealed],
+            horizons=snapshot.horizons,
             imports=snapshot.imports,
             lineage=snapshot.lineage,
             timeline=snapshot.timeline(wall_ms()) if may_use_times(sql) else Timeline(),

@@ -26,9 +26,8 @@ from etcray.client.changes import ChangeCursor
 from etcray.client.generated import change_feed
 from etcray.protocol.erasing import EraseRequest
 from etcray_storage.errors import Code
-from etcray_storage.history.retention import Retention
 from tests.history.local_history import ServiceChannel, Workload, serving_history
-from tests.history.model import Model, ask, open_store, table_of
+from tests.history.model import Model, ask, drop_through, open_store, table_of
 from tests.history.served import serving
 
 pytestmark = pytest.mark.slow
@@ -106,7 +105,7 @@ def test_a_feed_stops_at_a_gap_or_at_pruned_revisions_and_says_where_to_go_on(tm
     assert pickle.loads(pickle.dumps(gap.value)).last_revision == 20
     assert seen(drain(store, ChangeCursor(b"", 20))) == with_previous(of_model(model), since=20)
 
-    store.forget(retention=Retention(revisions=1))
+    drop_through(store, 30)
     with pytest.raises(HistoryGapError) as pruned:
         list(drain(store, ChangeCursor(b"", 29)))
     assert (pruned.value.first_revision, pruned.value.last_revision) == (30, 30)

@@ -88,10 +88,10 @@ def test_no_file_holds_an_erased_value_once_its_last_reader_has_ended(tmp_path):
     store.close()
 
 
-def test_a_value_that_retention_moved_to_a_base_is_erased(tmp_path):
+def test_a_value_that_retention_has_written_again_is_erased(tmp_path):
     store, _ = rotated(tmp_path)
     store.forget(retention=Retention(revisions=1))
-    assert ["base" in name for name in files_with(OLD, tmp_path)] == [True]
+    assert len(files_with(OLD, tmp_path)) == 1
     erase(store, b"/s/a")
     assert files_with(OLD, tmp_path) == []
     assert store.manifest.parts[0].base

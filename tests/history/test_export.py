@@ -24,12 +24,11 @@ from etcray.sql import export as exporting
 from etcray.sql.export_files import DATABASE, STATE, TEMPORARY, opened
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.history import erasing
-from etcray_storage.history.retention import Retention
 from etcray_storage.lineage import Lineage
 from etcray_storage.query.views import schema
 from etcray_storage.query.workers.pool import QueryPool
 from tests.addons.postgres.serving import serving
-from tests.history.model import KEY_COLUMNS, Model, open_store
+from tests.history.model import KEY_COLUMNS, Model, drop_through, open_store
 from tests.history.test_users import served  # noqa: F401
 from tests.history.test_wrong_clocks import BOOT_IN_1970, HOUR, YEAR, World, text_of
 from tests.storage.kubernetes.samples import field, stored
@@ -58,8 +57,7 @@ class History:
         erasing.erase_due(self.store)
 
     def drop_old_parts(self):
-        self.store.retention = Retention(revisions=1)
-        self.store.forget()
+        drop_through(self.store, self.store.manifest.parts[-2].last_revision)
 
     def run(self, *options):
         arguments = [

@@ -75,7 +75,7 @@ def test_one_revision_deletes_all_keys(tmp_path, monkeypatch, count, key_bytes):
     store.append(
         HistoryBatch(last, last + 1, rows(pa.array([b"a"]), pa.array([last + 1]), is_deleted=False), [])
     )
-    while store.forget(retention=Retention(revisions=1)):
+    while store.forget(retention=Retention(revisions=0)):
         pass
     assert rows_of(ask(store, "SELECT key FROM history")) == [(b"a",)]
     store.close()

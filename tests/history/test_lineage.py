@@ -102,7 +102,7 @@ def test_an_import_is_a_gap_in_the_tail_in_parts_and_after_retention_cuts_it(tmp
         assert rows_of(ask(store, "FROM gaps")) == [gap]
         store.seal()
     store.close()
-    store = open_store(tmp_path, Retention(revisions=3))
+    store = open_store(tmp_path, Retention(revisions=2))
     assert [ask(store, f"FROM kv_at({at})").error_code for at in (2, 3, 7, 8)] == [
         "",
         "retention",
@@ -111,7 +111,7 @@ def test_an_import_is_a_gap_in_the_tail_in_parts_and_after_retention_cuts_it(tmp
     ]
     store.forget()
     assert rows_of(ask(store, "FROM gaps")) == [(1, 7)]
-    assert "lacks revisions 3 to 7" in warning_of(ask(store, "FROM history"))
+    assert "lacks revisions 1 to 7" in warning_of(ask(store, "FROM history"))
     assert pairs_of(store, "kv_at(8)") == model.pairs(8)
     store.close()
 
@@ -154,7 +154,7 @@ def test_a_query_warns_only_if_it_may_reach_what_is_unknown(with_gap, sql, warns
 
 
 def test_a_query_about_what_retention_dropped_warns(tmp_path):
-    model, store = Model(), open_store(tmp_path, Retention(revisions=1))
+    model, store = Model(), open_store(tmp_path, Retention(revisions=10))
     for _ in range(2):
         model.grow(random.Random(1), 10)
         store.append(model.batch(store.position, model.revision))

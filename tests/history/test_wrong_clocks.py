@@ -16,7 +16,7 @@ from etcray_storage.backup.choosing import find
 from etcray_storage.backup.restoring import restore_history
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history import erasing
-from etcray_storage.history.retention import Retention, expired_through
+from etcray_storage.history.retention import Retention, expiry_ms
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.history.times import COLUMNS, stretches_in
 from etcray_storage.lineage import Ancestor
@@ -318,7 +318,9 @@ def test_retention_takes_no_young_revision_because_of_one_wrong_clock() -> None:
             world.write(chance.randint(0, 30), 0, PAUSE_MS_MAX)
         now_ms = world.now_ms + (0 if is_corrected else error_ms)
         steady_ms = 0 if is_corrected else chance.randint(0, world.now_ms - began_ms)
-        expired = min(expired_through(world.stretches(), age_ms, now_ms, steady_ms), world.model.revision)
+        dated = list(map(timeline_of(world.stretches(), now_ms).dated, world.stretches()))
+        limit_ms = expiry_ms(dated, age_ms, now_ms, [(now_ms - steady_ms, now_ms)])
+        expired = max((one.last for one in dated if one.last_ms < limit_ms), default=1)
         assert expired <= world.revision_at(world.now_ms - age_ms), f"seed {seed}"
 
 
@@ -338,4 +340,4 @@ def test_retention_drops_old_revisions_whatever_time_they_claim(
             assert store.status().first_revision == 1
         wall.ms, seconds = wall.ms + 2 * HOUR, seconds + 7_200  # without any write
         store.forget()
-        assert store.status().first_revision == 21
+        assert store.status().first_revision == 22

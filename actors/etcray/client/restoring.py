@@ -32,7 +32,9 @@ PAGE_BYTES_MAX: Final = 32 * MIB
 NOW_MS: Final = "epoch_ms(now())"
 """The server's clock decides which past entries have expired, so a client's wrong clock deletes none."""
 
-GAP: Final = "SELECT first_revision, last_revision FROM gaps WHERE ? BETWEEN first_revision AND last_revision"
+GAP: Final = (
+    "SELECT first_revision, last_revision FROM gaps WHERE $at BETWEEN first_revision AND last_revision"
+)
 VALUES: Final = """SELECT key, old_value FROM changes({past}, {present})
     WHERE key BETWEEN $1 AND $2 AND (old_value IS DISTINCT FROM new_value OR key IN (
         SELECT key FROM kv_at({past}) past JOIN kv_at({present}) present USING (key)
@@ -131,11 +133,22 @@ def _is_timer(key: bytes, lease: int) -> bool:
     return lease >> 32 == zlib.crc32(key) >> 1 | 1
 
 
+def about_keys(condition: str) -> str:
+    """The beginning of a statement whose `gaps` and `revision_at` are those of the keys that meet this
+    condition. Retention by prefix may have dropped more of the others."""
+    return f"WITH asked AS (FROM kv WHERE {condition}) "
+
+
+def keys_under(prefix: bytes) -> tuple[str, dict[str, bytes]]:
+    """A condition and its parameters."""
+    if (end := prefix_end(prefix)) == FROM_KEY_END:
+        return "key >= $start", {"start": prefix}
+    return "key >= $start AND key < $end", {"start": prefix, "end": end}
+
+
 def differences_query(prefix: bytes, revision: int) -> tuple[str, dict[str, bytes]]:
     """The statement whose rows are the `Difference`s, and its parameters."""
-    keys, parameters = "key >= $start", {"start": prefix}
-    if (end := prefix_end(prefix)) != FROM_KEY_END:
-        keys, parameters["end"] = f"{keys} AND key < $end", end
+    keys, parameters = keys_under(prefix)
     past, present = (_STATE.format(table=table, keys=keys) for table in (f"kv_at({revision})", "kv"))
     return _DIFFERENCES.format(past=past, present=present), parameters
 

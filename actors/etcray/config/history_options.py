@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from etcray.config.option_table import OPTIONS, BackupOptions, LaunchOptions
-from etcray.config.option_types import PREFIXES
+from etcray.config.option_types import PREFIX_AGES, PREFIXES
 from etcray.errors import OptionsError
 from etcray.protocol.spec import BackupPlan, ClusterSpec, HistorySpec, Settings, stored_history
 from etcray.support.job_paths import persistent_location
@@ -36,7 +36,12 @@ def check(options: LaunchOptions, *, has_history: bool) -> None:
         if isinstance(limit, int) and limit <= 0:
             raise OptionsError(f"--{name} must be above 0, or {OFF} to keep everything")
     redacted = PREFIXES.merge((), OPTIONS["history-redact"].read(options.history_redact))
-    others = {"history-replicas": options.history_replicas, "history-redact": redacted or None}
+    ages = PREFIX_AGES.merge((), OPTIONS["history-retention-prefix"].read(options.history_retention_prefix))
+    others = {
+        "history-replicas": options.history_replicas,
+        "history-redact": redacted or None,
+        "history-retention-prefix": ages or None,
+    }
     for name, value in (*limits.items(), *others.items()):
         if value is not None and not has_history:
             raise OptionsError(f"--{name} cannot be used with --no-history")
@@ -65,6 +70,9 @@ def notes(spec: ClusterSpec) -> Iterator[str]:
     for prefix in (*stored_history(spec).redact, *spec.source.drop_values):
         if (shown := PREFIXES.show([prefix])) != prefix:
             yield f"warning: the prefix '{shown}' hides only values of keys that begin with {prefix!r}"
+    for prefix, _ in stored_history(spec).retention_prefixes:
+        if (shown := PREFIXES.show([prefix])) != prefix:
+            yield f"warning: the retention of '{shown}' applies only to keys that begin with {prefix!r}"
     for prefix, _ in spec.upkeep.prefix_quotas:
         if (shown := PREFIXES.show([prefix])) != prefix:
             yield f"warning: the quota of '{shown}' counts only keys that begin with {prefix!r}"

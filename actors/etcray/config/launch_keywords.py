@@ -46,6 +46,7 @@ class LaunchKeywords(TypedDict, total=False):
     history_retention_seconds: object
     history_retention_revisions: object
     history_retention_bytes: object
+    history_retention_prefix: object
     history_redact: object
     follow: object
     follow_cacert: object

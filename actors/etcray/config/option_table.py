@@ -546,6 +546,15 @@ class LaunchOptions:
     )
     is_restart: bool = False
     """True if `etcray up` starts its cluster again, after its Ray has died."""
+    history_retention_prefix: Sequence[str] = option(
+        types.PREFIX_AGES,
+        "Keep the history under a prefix for its own time: /cache/=1d, or /config/=forever, which exempts it "
+        "from all limits; may be repeated. The longest prefix counts. PREFIX=off removes one, and off all.",
+        unset=(),
+        setting="history.retention_prefixes",
+        changeable=True,
+        listed_after="history-retention-bytes",
+    )
 
     @property
     def has_past(self) -> bool:

@@ -9,7 +9,7 @@ import os
 import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from etcray.config.tuning_options import parse_numbers
 from etcray.errors import OptionsError
@@ -39,6 +39,8 @@ QUOTA_BYTES_MIN: Final = 16 * MIB
 PREFIX_QUOTAS_MAX: Final = 32
 """The number of prefix quotas is limited because each put is checked against all of them."""
 REDACTED_PREFIXES_MAX: Final = 64
+RETENTION_PREFIXES_MAX: Final = 32
+FOREVER: Final = "forever"
 
 _BOOLEANS: Final = dict.fromkeys(("true", "t", "yes", "on", "1"), True) | dict.fromkeys(
     ("false", "f", "no", "off", "0"), False
@@ -137,32 +139,58 @@ def _merge_quota(_stored: int, given: int | str) -> int:
     return given or DEFAULT_UPKEEP.quota_bytes
 
 
-def _by_prefix(stored: dict[str, int], given: Iterable[str], *, has_sizes: bool) -> dict[str, int]:
-    """Adds prefixes to the stored ones, so that redacting a new prefix never exposes an old one. PREFIX=off
-    removes one, and `off` all. Raises OptionsError."""
-    for item in (item for text in given for item in split_items(text)):
-        prefix, _, value = map(str.strip, item.rpartition("="))
-        if item.lower() == OFF:
-            stored.clear()
-        elif prefix and value.lower() in OFF_WORDS:
-            stored.pop(parse_prefix(prefix, is_new=False), None)
-        elif not has_sizes:
-            stored[parse_prefix(item)] = 0
-        elif prefix and (size := parse_bytes(value)):
-            stored[parse_prefix(prefix, is_item=_is_quota)] = size
-        else:
-            raise OptionsError(f"must be PREFIX=SIZE above 0, such as /a/=500M,/b/=off, not {item!r}")
-    most, what = (PREFIX_QUOTAS_MAX, "a quota") if has_sizes else (REDACTED_PREFIXES_MAX, "no values")
-    if len(stored) > most:
-        raise OptionsError(f"at most {most} prefixes may have {what}, not {len(stored)}")
-    return dict(sorted(stored.items()))
+class _ByPrefix(NamedTuple):
+    """An option whose items are prefixes, each with a value unless `parse` is None."""
+
+    most: int
+    what: str
+    """What these prefixes have."""
+    parse: Callable[[str], int | None] | None = None
+    """It returns 0 for a value that is too low."""
+    form: str = ""
+
+    def merged(self, stored: Iterable[tuple[str, int | None]], given: Iterable[str]) -> dict[str, int | None]:
+        """Adds prefixes to the stored ones, so that redacting a new prefix never exposes an old one.
+        PREFIX=off removes one, and `off` all. Raises OptionsError."""
+        found = dict(stored)
+        for item in (item for text in given for item in split_items(text)):
+            prefix, _, text = map(str.strip, item.rpartition("="))
+            if item.lower() == OFF:
+                found.clear()
+            elif prefix and text.lower() in OFF_WORDS:
+                found.pop(parse_prefix(prefix, is_new=False), None)
+            elif self.parse is None:
+                found[parse_prefix(item)] = None
+            elif prefix and (value := self.parse(text)) != 0:
+                found[parse_prefix(prefix, is_item=self._is_item)] = value
+            else:
+                raise OptionsError(f"must be {self.form}, not {item!r}")
+        if len(found) > self.most:
+            raise OptionsError(f"at most {self.most} prefixes may have {self.what}, not {len(found)}")
+        return dict(sorted(found.items()))
+
+    def _is_item(self, item: str) -> bool:
+        try:
+            return bool(self.merged((), [item]))
+        except OptionsError:
+            return False
 
 
-def _is_quota(item: str) -> bool:
-    try:
-        return bool(_by_prefix({}, [item], has_sizes=True))
-    except OptionsError:
-        return False
+def _age(text: str) -> int | None:
+    return None if text.lower() == FOREVER else parse_seconds(text)
+
+
+def show_age(seconds: int | None) -> str:
+    return FOREVER if seconds is None else show_seconds(seconds)
+
+
+_REDACTED: Final = _ByPrefix(REDACTED_PREFIXES_MAX, "no values")
+_QUOTAS: Final = _ByPrefix(
+    PREFIX_QUOTAS_MAX, "a quota", parse_bytes, "PREFIX=SIZE above 0, such as /a/=500M,/b/=off"
+)
+_AGES: Final = _ByPrefix(
+    RETENTION_PREFIXES_MAX, "a retention", _age, f"PREFIX=AGE above 0, such as /a/=1d,/b/={FOREVER},/c/=off"
+)
 
 
 def _prefixes(
@@ -246,15 +274,21 @@ QUOTA: Final = Type(
 PORTS: Final = Type("FIRST-LAST", _ports, lambda ports: f"{ports[0]}-{ports[1]}", reset=OFF, separator="-")
 NUMBERS: Final = Type("NAME=VALUE", parse_numbers, is_repeated=True, has_pairs=True)
 PREFIXES: Final = _prefixes(
-    "PREFIX", lambda old, given: tuple(_by_prefix(dict.fromkeys(old, 0), given, has_sizes=False)), show_prefix
+    "PREFIX", lambda old, given: tuple(_REDACTED.merged(((one, None) for one in old), given)), show_prefix
 )
 DROPPED_PREFIXES: Final = _prefixes(
     "PREFIX", lambda stored, given: PREFIXES.merge((), given) if given else stored, show_prefix
 )
 PREFIX_SIZES: Final = _prefixes(
     "PREFIX=SIZE",
-    lambda stored, given: tuple(_by_prefix(dict(stored), given, has_sizes=True).items()),
+    lambda stored, given: tuple(_QUOTAS.merged(stored, given).items()),
     lambda quota: f"{show_prefix(quota[0])}={show_bytes(quota[1])}",
+    has_pairs=True,
+)
+PREFIX_AGES: Final = _prefixes(
+    "PREFIX=AGE",
+    lambda stored, given: tuple(_AGES.merged(stored, given).items()),
+    lambda rule: f"{show_prefix(rule[0])}={show_age(rule[1])}",
     has_pairs=True,
 )
 NODES: Final = text(

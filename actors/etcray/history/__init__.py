@@ -46,7 +46,7 @@ Each background thread repeats one step (`threads`). If a step raises, the proce
     transport threads  run queries, requested backups, erasures and prunings; a query holds one
     fetcher            appends rows, copies parts, erases, and clears the store, so these never overlap
     reporter           sends the position to the other members; a silent member blocks only this thread
-    retention          drops old revisions, which may take minutes
+    retention          drops old revisions and merges small parts, which may take minutes
     syncing            confirms the control records, repeats prunings, and compares the copies
     backups            makes the scheduled and the continuous backups
     heartbeat          shows in the backup location that the cluster runs

@@ -50,6 +50,10 @@ REPORT_SECONDS: Final = 2.0
 interval."""
 FORGET_SECONDS: Final = 10.0
 """The interval between retention checks."""
+FORGET_REST_FACTOR: Final = 10
+FORGET_SECONDS_MAX: Final = 300.0
+"""After a long step, retention rests this many times as long, up to this limit. So a short retention of many
+keys does not rewrite them all the time."""
 STORAGE_SECONDS: Final = 5.0
 """The pause between two attempts to write to a full disk."""
 
@@ -213,7 +217,7 @@ class Fetcher:
         return REPORT_SECONDS
 
     def _forget(self) -> float:
-        has_more = False
+        has_more, started = False, time.monotonic()
         try:
             has_more = self._store.forget(self._is_closed)
             self.forget_problem = ""
@@ -221,7 +225,8 @@ class Fetcher:
             self.forget_problem = f"retention needs free space for the keys that it keeps: {error}"
         except StorageCorruptError:
             self._is_damaged = True
-        return 0.0 if has_more else FORGET_SECONDS
+        rest = min(FORGET_REST_FACTOR * (time.monotonic() - started), FORGET_SECONDS_MAX)
+        return 0.0 if has_more else max(FORGET_SECONDS, rest)
 
     def _step(self) -> float:
         """Run one step. A step that fails halfway changes nothing, except that an unfinished base starts

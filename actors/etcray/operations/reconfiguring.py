@@ -25,6 +25,7 @@ def reconfigure(supervisor: Any, status: ClusterStatus, options: LaunchOptions, 
     all actors that serve have it. Raises OptionsError, or another ClusterError."""
     before = decode_spec(_answer(supervisor.spec.remote(), seconds))
     checked = changed(before, options)
+    _check_one_release(before, checked, status)
     notes = _check_backup_location(before, checked)
     notes += sorted({*history_options.notes(checked)} - {*history_options.notes(before)})
     call = supervisor.change_settings.remote(encode_changes(options, checked), seconds)
@@ -33,6 +34,16 @@ def reconfigure(supervisor: Any, status: ClusterStatus, options: LaunchOptions, 
         raise CommandFailedError(problem)
     added = [one for one in stored_history(checked).redact if one not in stored_history(before).redact]
     return [*lines, *notes, *redactions.warnings_of(added, status)]
+
+
+def _check_one_release(before: ClusterSpec, spec: ClusterSpec, status: ClusterStatus) -> None:
+    """An actor of 0.3 would ignore retention by prefix, and drop what a prefix is meant to keep."""
+    added = {*stored_history(spec).retention_prefixes} - {*stored_history(before).retention_prefixes}
+    if added and len(status.versions) > 1:
+        raise CommandFailedError(
+            "nothing was changed: --history-retention-prefix needs one version of etcray in all actors. "
+            "Finish the upgrade with `etcray restart`"
+        )
 
 
 def _check_backup_location(before: ClusterSpec, spec: ClusterSpec) -> list[str]:

@@ -2,6 +2,10 @@
 
 The CA's key and the backups' credentials are encrypted with a key from the cluster's token, which is not in
 the log. Old logs and backups have records of format 1, with only some of the settings.
+
+Format 3 has retention by prefix, and is written only while there is one. 0.3 has no check of the format: it
+would store the record again without that setting, and then drop what a prefix is meant to keep. So this
+format has its number in a list, which 0.3 cannot decode.
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ from etcray_storage.files import urls
 from etcray_storage.protocol import control
 
 FORMAT: Final = 2
+FORMAT_WITH_PREFIXES: Final = (3,)
 PROGRESS: Final = ("history_copies", "last_history_copy", "intents")
 """The fields that the supervisor's controllers change."""
 _OF_SUPERVISOR: Final = ("placement", "replace_after_seconds", "replicas")
@@ -37,7 +42,7 @@ class Record(msgspec.Struct, frozen=True):
     encrypted_location: bytes = b""
     """The URL of the backups, if it has credentials. `settings` then has it without them."""
     encrypted_key: bytes = b""
-    format: int = 1
+    format: int | tuple[int] = 1
 
 
 decode = msgspec.msgpack.Decoder(Record).decode
@@ -45,7 +50,7 @@ decode_fixed = msgspec.msgpack.Decoder(Settings).decode
 
 
 def is_complete(stored: bytes) -> bool:
-    return decode(stored).format >= FORMAT
+    return decode(stored).format != 1
 
 
 def taking(settings: Settings, source: Settings, *names: str) -> Settings:
@@ -68,7 +73,8 @@ def command_for(spec: ClusterSpec, writer: int) -> bytes:
         settings, location = _with_location(settings, shown), _encrypt(identity, plan.directory)
     key = _encrypt(identity, settings.authority.key) if settings.authority else b""
     logged = LoggedSettings(**asdict(_with_key(settings, "")), epoch=identity.epoch)
-    stored = control.encode(Record(logged, writer, location, key, FORMAT))
+    number = FORMAT_WITH_PREFIXES if settings.history.retention_prefixes else FORMAT
+    stored = control.encode(Record(logged, writer, location, key, number))
     redact = tuple(prefix.encode() for prefix in settings.history.redact)
     return control.encode(control.SetSettings(spec.settings_version, stored, redact))
 
@@ -105,7 +111,7 @@ def copy_for_member(
 def _settings_in(record: Record, spec: ClusterSpec) -> Settings:
     """The record's settings. The spec supplies those that the record lacks."""
     settings: Settings = record.settings
-    if record.format < FORMAT:
+    if record.format == 1:
         history = replace(settings.history, audit_bytes=spec.settings.history.audit_bytes)
         settings = taking(replace(spec.settings, history=history), settings, *PROGRESS, "upkeep", "launch_id")
     if record.settings.epoch != spec.epoch:  # a recovery has left one member and one copy

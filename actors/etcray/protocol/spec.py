@@ -229,6 +229,8 @@ class HistorySpec(msgspec.Struct, frozen=True, kw_only=True):
     """The erasures that were stored before cluster version 9. The history adds them to the log."""
     replicas: int = HISTORY_REPLICAS
     """The number of copies to keep, at most one per node that has a member."""
+    retention_prefixes: tuple[tuple[str, int | None], ...] = ()
+    """The seconds that replace `retention_seconds` under each prefix. None exempts it from all limits."""
 
 
 class CatchUp(StrEnum):

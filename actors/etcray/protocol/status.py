@@ -131,6 +131,7 @@ class HistoryReport(ActorReport, frozen=True, kw_only=True):
     """The retention limits of `HistorySpec`; None means unlimited."""
     retention_revisions: int | None = None
     retention_bytes: int | None = None
+    retention_prefixes: tuple[tuple[str, int | None], ...] = ()
     backup_directory: str = ""
     """Where scheduled backups go; empty without a schedule."""
     backup_is_continuous: bool = False

@@ -22,7 +22,7 @@ import msgspec
 
 from etcray.errors import ClusterRunningError
 from etcray.protocol.history_copies import copy_number
-from etcray.protocol.spec import HISTORY_NAME, NAME, ClusterSpec, derive_cluster_id
+from etcray.protocol.spec import HISTORY_NAME, NAME, ClusterSpec, derive_cluster_id, stored_history
 from etcray.runtime.identity import Entry, Open, Record, decide
 from etcray.runtime.run_file import for_owner
 from etcray.support.shell import shell_word
@@ -32,7 +32,8 @@ from etcray_storage.files.locks import open_lock_file, read_holder, record_holde
 from etcray_storage.files.syncing import fsync_path
 from etcray_storage.migrations import cluster_file
 
-FORMAT: Final = 1
+FORMAT: Final = 2
+"""Format 2 has retention by prefix, which an earlier release would ignore. Other files are format 1."""
 FILE_NAME: Final = "cluster.json"
 LOCK_NAME: Final = "launch.lock"
 RESTORING: Final = ".restoring"
@@ -206,7 +207,8 @@ def save(directory: Path, spec: ClusterSpec) -> None:
             f"refusing to overwrite {path}, which belongs to another cluster of this name"
         )
     temporary = directory / f".{FILE_NAME}.{os.getpid()}"
-    raw = msgspec.json.format(msgspec.json.encode({"format": FORMAT, "cluster": spec}), indent=2)
+    version = FORMAT if stored_history(spec).retention_prefixes else 1
+    raw = msgspec.json.format(msgspec.json.encode({"format": version, "cluster": spec}), indent=2)
     try:
         replace_file(path, raw + b"\n", temporary, durable=True)
     except OSError as error:

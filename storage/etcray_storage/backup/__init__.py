@@ -3,7 +3,7 @@
 Guarantees
 ----------
 - A backup holds every revision that the history had when it was made, so a cluster can be restored to any of
-  them. Revisions that the history had already dropped are listed as gaps.
+  them. Revisions that the history had already dropped are listed as gaps, or for some prefixes as horizons.
 - A backup is atomic: its manifest is written last. An interrupted backup is discarded, and the
   next one removes its files.
 - Checksums are verified before a part is restored. A new backup verifies the checksums or the sizes of the

@@ -18,6 +18,7 @@ from etcray_storage.backup.erased import keys_erased_later, keys_without_value
 from etcray_storage.backup.generations import Generation, Generations
 from etcray_storage.backup.manifests import Backup, Checker, SizeChecker, damaged_manifest, newest_part_number
 from etcray_storage.errors import STORAGE_FAILURES, DataDirectoryError
+from etcray_storage.history import horizons
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.rows import Gap
@@ -121,6 +122,7 @@ def _find(
     chosen = next(one for one in reversed(generations.all) if found.backup in one.backups)
     if point == Point():
         found = found._replace(time_ms=_end_ms(chosen.directory, found.backup))
+    found = _with_horizons(found, accept_data_loss)
     found = _with_values(chosen.directory, chosen.backups, found)
     found = _without_erased(chosen.directory, chosen.backups[-1], found)
     if not found.lost_keys:
@@ -132,6 +134,23 @@ def _find(
             f"(revision {found.newest.revision}), or pass {_CONSENT} to restore without these keys"
         )
     warning = f"{gone}. These keys are deleted at revision {found.revision + 1}"
+    return found._replace(warnings=(*found.warnings, warning))
+
+
+def _with_horizons(found: Found, accept_data_loss: bool) -> Found:
+    """Before its horizon, a prefix has only those keys that did not change until then."""
+    later = tuple(one for one in found.backup.horizons if one.revision > found.revision)
+    if not later:
+        return found
+    dropped = f"retention has dropped the values that {horizons.named(later)} had then"
+    if not accept_data_loss:
+        raise DataDirectoryError(
+            f"revision {found.revision} cannot be restored completely: {dropped}. Ask for revision "
+            f"{horizons.latest(later)} or later, or pass {_CONSENT} to restore without these values"
+        )
+    warning = (
+        f"{dropped}. Those of them that changed before revision {horizons.latest(later) + 1} are missing"
+    )
     return found._replace(warnings=(*found.warnings, warning))
 
 
@@ -275,7 +294,11 @@ def _find_point(
     if point.time_ms is not None:
         revision, warnings = _revision_at(directory, intact(reversed(backups)), point.time_ms, shown)
     having = [one for one in backups if revision is not None and one.revision >= revision]
-    for backup in intact(sorted(having, key=lambda one: one.time_ms < (point.time_ms or 0))):
+
+    def rank(backup: Backup) -> tuple[bool, bool]:
+        return horizons.latest(backup.horizons) > (revision or 0), backup.time_ms < (point.time_ms or 0)
+
+    for backup in intact(sorted(having, key=rank)):
         assert revision is not None, "no backup has it"
         if point.time_ms is None and (ancestor := backup.lineage.skipping(revision)):
             raise DataDirectoryError(f"the state at revision {revision} is not known: {ancestor.why_skipped}")
@@ -361,11 +384,12 @@ def _revision_at(
     directory: Directory, backups: Iterable[Backup], time_ms: int, shown: Callable[[int], str]
 ) -> tuple[int | None, list[str]]:
     """The revision at a time, and warnings; None if the backups end before it. `backups` are intact, and
-    newest first, because later revisions show which clock was wrong. Older ones are asked only for a gap.
+    newest first, because later revisions show which clock was wrong. Older ones are asked only for what
+    a newer one lacks.
 
     Raises DataDirectoryError if a gap or a wrong clock hides the revision, and for a time before the first
     write: a mistyped year must not restore an empty cluster."""
-    lacks = ""
+    lacks, inexact = "", 0
     for backup in backups:
         times = _Times(directory, backup)
         revision = times.revision_at(time_ms)
@@ -378,6 +402,8 @@ def _revision_at(
             break
         if gap := _gap_at(backup, revision, by_time=True):
             lacks = _lacking(directory, backup, revision, gap, shown)
+        elif revision < horizons.latest(backup.horizons):  # it may lack the newest revision of that time
+            inexact = max(inexact, revision)
         elif revision == 1 and times.dated:
             raise DataDirectoryError(
                 f"nothing was written until {shown(time_ms)}: the first change in {directory} is at "
@@ -386,6 +412,10 @@ def _revision_at(
         else:
             unknown = (one for one in times.timeline.restores if one.after_ms < time_ms < one.before_ms)
             return revision, [one.text for one in unknown]
+    if inexact > 1:
+        return inexact, []
+    if inexact:
+        lacks = f"retention has dropped what was written until {shown(time_ms)}: ask for a later time"
     if lacks:
         raise DataDirectoryError(lacks)
     return None, []

@@ -17,6 +17,7 @@ import pyarrow.parquet as parquet
 from etcray_storage.backup.directories import Directory
 from etcray_storage.backup.manifests import Backup, Checker
 from etcray_storage.errors import StorageCorruptError
+from etcray_storage.history.horizons import latest
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.history.store import Snapshot
@@ -67,6 +68,8 @@ def _differs(path: str, backup: Backup, history: Snapshot) -> bool | None:
     revision = compute.max(theirs["main"]).as_py()
     # The revision after a gap is stored as a state, without the rows that it replaced or deleted.
     if any(gap.first <= revision <= gap.last + 1 for gap in (*backup.gaps, *history.gaps)):
+        return None
+    if revision < max(latest(backup.horizons), latest(history.horizons)):
         return None
     sealed = zip(history.parts, history.sealed, strict=True)
     own = [file for file, part in sealed if part.first_revision <= revision <= part.last_revision]

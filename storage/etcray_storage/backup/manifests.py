@@ -15,15 +15,16 @@ from etcray_storage.backup.directories import Directory, as_directory
 from etcray_storage.errors import DataDirectoryError, OperatingError, StorageCorruptError
 from etcray_storage.files.object_store import Entry
 from etcray_storage.history.erasures import Erasure
+from etcray_storage.history.horizons import Horizons
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.parts import why_damaged
 from etcray_storage.history.rows import Compaction, Gap
 from etcray_storage.lineage import Ancestor, Lineage
 from etcray_storage.recency import Recency, count_auth_changes
 
-FORMAT: Final = 4
-"""Format 2 added erasures and `current_values`, format 3 generations and `is_continuous`, and format 4
-`inline`. A backup is written in the lowest format that can hold it."""
+FORMAT: Final = 5
+"""Format 2 added erasures and `current_values`, format 3 generations and `is_continuous`, format 4
+`inline`, and format 5 `horizons`. A backup is written in the lowest format that can hold it."""
 
 _NAME: Final = re.compile(r"backup-(\d{8})\.json")
 _PART_NAME: Final = re.compile(r"(\d{8})-\d+-\d+\.parquet")
@@ -83,6 +84,8 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     settings_version: int = 0
     control_version: int = 0
     last_removal: int = 0
+    horizons: Horizons = ()
+    """Before its horizon, a key's state is not known. See `Manifest.horizons`."""
 
     @property
     def recency(self) -> Recency:

@@ -33,6 +33,7 @@ from etcray_storage.backup.manifests import Users
 from etcray_storage.backup.writing import Content, Origin
 from etcray_storage.bbolt.restore import FirstState, attached_leases
 from etcray_storage.files.disk_space import check_free_space
+from etcray_storage.history import horizons
 from etcray_storage.history.erasing import erase_due
 from etcray_storage.history.erasures import with_logged
 from etcray_storage.history.manifest import FORMAT, PARTS, Manifest, Part
@@ -128,7 +129,9 @@ def restore_history(
     elif erased_through(found) > _compacted_at(found):
         compactions.append(Compaction(erased_through(found), time_ms))
     backup = found.backup
-    manifest = Manifest(FORMAT, cluster_id, 0, backup.parts, backup.gaps, tuple(compactions), found.erasures)
+    manifest = Manifest(
+        FORMAT, cluster_id, 0, backup.parts, backup.gaps, tuple(compactions), found.erasures, backup.horizons
+    )
     deleted = deletions(found.lost_keys, found.revision + 1, time_ms)
     copy_history(found.directory, manifest, found.revision, history, position, on_progress, deleted)
 
@@ -198,7 +201,8 @@ def copy_history(
             if part.first_revision <= revision:
                 parts += filter(None, [_copy_through(source, part, revision, history)])
                 on_progress(sum(one.rows for one in parts))
-        store.commit(tuple(parts), tuple(gap for gap in manifest.gaps if gap.last < revision), revision)
+        gaps = tuple(gap for gap in manifest.gaps if gap.last < revision)
+        store.commit(tuple(parts), gaps, revision, new_horizons=horizons.cut_at(manifest.horizons, revision))
         rows = ROWS_SCHEMA.empty_table() if later_rows is None else later_rows
         erasures = [one.cut_at(revision) for one in manifest.erasures]
         if rows.num_rows:  # an erasure keeps current values, so it must come after their deletion
@@ -248,8 +252,9 @@ def _compactions(found: Found) -> list[Compaction]:
 
 
 def _compacted_at(found: Found) -> int:
-    """The compact revision at the restored point, or the end of the last gap if that is later."""
+    """The compact revision at the restored point, or a later horizon or end of a gap."""
     known = [gap.last + 1 for gap in found.backup.gaps if gap.last < found.revision]
+    known += [min(one.revision, found.revision) for one in found.backup.horizons if one.revision]
     return max([-1, *known, *(one.revision for one in _compactions(found))])
 
 

@@ -81,7 +81,7 @@ class Content(NamedTuple):
             (backup.cluster_id, backup.revision) == (self.cluster.id, snapshot.position)
             and (backup.erasures, backup.users) == (snapshot.erasures, self.users)
             and (list(backup.gaps), list(backup.compactions)) == (snapshot.gaps, snapshot.compactions)
-            and backup.control_version == self.control.version
+            and (backup.control_version, backup.horizons) == (self.control.version, snapshot.horizons)
             and set(backup.leases) == set(self.leases)
         )
 
@@ -115,8 +115,9 @@ def add_backup(
         values = copier.copy_values(content.current_values)  # first: members may compact them
         parts = copier.copy(is_continuous and directory.is_remote)
         has_format_3 = generation.number or is_continuous
+        lowest = 4 if copier.inline else 3 if has_format_3 else 2 if snapshot.erasures else 1
         backup = Backup(
-            format=4 if copier.inline else 3 if has_format_3 else 2 if snapshot.erasures else 1,
+            format=5 if snapshot.horizons else lowest,
             number=number,
             cluster=content.cluster.name,
             cluster_id=content.cluster.id,
@@ -136,6 +137,7 @@ def add_backup(
             settings_version=content.control.settings_version,
             control_version=content.control.version,
             last_removal=last_removal_in(content.control),
+            horizons=snapshot.horizons,
         )
         if not is_continuous:  # it may be the only one that is kept, so it gets a listing of its own
             directory.refresh()

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import msgspec
 
 from etcray_storage.history.erasures import Erasure
+from etcray_storage.history.horizons import Horizons, latest
 from etcray_storage.history.manifest import Part
 from etcray_storage.history.rows import Compaction, Gap
 from etcray_storage.revisions.extents import EVERYTHING, Extent
@@ -20,17 +21,18 @@ class Offer(msgspec.Struct, frozen=True):
     parts: tuple[Part, ...]
     compactions: tuple[Compaction, ...]
     erasures: tuple[Erasure, ...]
+    horizons: Horizons = ()
 
 
-def extent_of(position: int, parts: Sequence[Part], gaps: Sequence[Gap]) -> Extent:
+def extent_of(position: int, parts: Sequence[Part], gaps: Sequence[Gap], horizons: Horizons) -> Extent:
     """Return the extent of a history with these parts and gaps.
 
-    A gap from revision 1 is either a loss or what retention dropped. Retention leaves a base part with the
-    keys that existed at the end of the gap. If there were no keys, it leaves no base, and the first part
-    starts later than the revision after the gap. In both cases the gap is reported as dropped."""
+    A gap from revision 1 is either a loss or what retention dropped. Retention marks the first part as a
+    base. An earlier release left no base if there were no keys, and the first part then starts later than the
+    revision after the gap. In both cases the gap is reported as dropped."""
     is_dropped = bool(gaps and parts) and gaps[0].first == 1
     is_dropped = is_dropped and (parts[0].base or parts[0].first_revision > gaps[0].last + 1)
-    return Extent(position, tuple(gaps), gaps[0].last if is_dropped else 0)
+    return Extent(position, tuple(gaps), gaps[0].last if is_dropped else 0, latest(horizons))
 
 
 def newest_erasure(erasures: Sequence[Erasure]) -> tuple[Erasure, ...]:

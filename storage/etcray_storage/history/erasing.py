@@ -12,10 +12,7 @@ in the range.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Collection, Sequence
-from itertools import count, takewhile
-from operator import methodcaller
+from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -23,17 +20,16 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as compute
 
-from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.errors import StorageFullError
 from etcray_storage.history import times
 from etcray_storage.history.erasures import Erasure, at_position, with_logged, without_values
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.merge import KEYS_SCHEMA, newest_of_each, sorted_by_key
-from etcray_storage.history.parts import row_groups, why_damaged, write_part
+from etcray_storage.history.parts import row_groups
+from etcray_storage.history.rewriting import mains_for, rewritten
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.history.store import HistoryStore, Snapshot
 from etcray_storage.protocol.control import ErasureRecord, with_redactions, within_limit
-
-_as_py = methodcaller("as_py")
 
 
 class UnknownTimeError(Exception):
@@ -87,13 +83,7 @@ def revision_at(snapshot: Snapshot, time_ms: int, now_ms: int) -> int:
     timeline = snapshot.timeline(now_ms)
     if suspect := timeline.suspect_at(time_ms):
         raise UnknownTimeError(f"{suspect.reason}: give a revision instead of a time")
-    stretches = map(timeline.dated, snapshot.stretches())
-    first = next((one.first for one in stretches if one.last_ms >= time_ms), snapshot.position + 1)
-    parts = zip(snapshot.parts, snapshot.sealed, strict=True)
-    path = next((path for path, part in parts if part.last_revision >= first), None)
-    tables = snapshot.tail if path is None else row_groups(Path(path), times.COLUMNS)
-    mains = (one["main"].filter(compute.greater_equal(times.dated(one, timeline), time_ms)) for one in tables)
-    return int(min((compute.min(main).as_py() for main in mains if len(main)), default=snapshot.position + 1))
+    return times.first_at(snapshot, timeline, time_ms)
 
 
 def is_only_prefix(snapshot: Snapshot, name: bytes) -> bool:
@@ -174,15 +164,11 @@ def _rewrite(
     removed = sum(_count(rows, erasure, kept) for rows in row_groups(path, ROWS_SCHEMA.names, erasure))
     if not removed:
         return
-    if why := why_damaged(store.directory, part, thorough=True):  # a new checksum would hide the damage
-        raise StorageCorruptError(why)
-    groups = takewhile(lambda _: not is_cancelled(), row_groups(path, ROWS_SCHEMA.names))
-    tables = (without_values(rows, _mask(rows, erasure, kept)) for rows in groups)
-    names = (f"{number:08}{part.name[8:]}" for number in count(int(part.name[:8]) + 1))
-    name = next(name for name in names if not path.with_name(name).exists())
-    new = write_part(tables, store.directory, name, part.first_revision, part.last_revision, part.base)
-    if new is None or is_cancelled():
-        path.with_name(name).unlink(missing_ok=True)
+
+    def erased(groups: Iterator[pa.Table]) -> Iterator[pa.Table]:
+        return (without_values(rows, _mask(rows, erasure, kept)) for rows in groups)
+
+    if (new := rewritten(store.directory, [part], erased, is_cancelled)) is None:
         return
     try:
         with store.changing:
@@ -191,7 +177,7 @@ def _rewrite(
             values += removed if erasure.state == "pending" else 0
             store.amend(parts=parts, erasures=_changed(store, erasure, values=values))
     except StorageFullError:
-        path.with_name(name).unlink()
+        path.with_name(new.name).unlink()
         raise
 
 
@@ -220,8 +206,4 @@ def _mask(rows: pa.Table, erasure: Erasure, kept: pa.Table) -> pa.ChunkedArray:
     mask = compute.and_(erasure.covers(rows), has_value)
     if not kept.num_rows or not compute.any(mask).as_py():
         return mask
-    bounds = compute.min_max(rows["key"]).as_py()
-    start = bisect_left(kept["key"], bounds["min"], key=_as_py)
-    near = kept.slice(start, bisect_right(kept["key"], bounds["max"], key=_as_py) - start)
-    kept_main = near["main"].take(compute.index_in(rows["key"], near["key"].combine_chunks()))
-    return compute.and_not(mask, compute.equal(rows["main"], kept_main).fill_null(False))
+    return compute.and_not(mask, compute.equal(rows["main"], mains_for(rows, kept)).fill_null(False))

@@ -17,6 +17,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as compute
 
+from etcray_storage.history.horizons import end_of
 from etcray_storage.protocol.control import NO_LIMIT, ErasureRecord
 
 
@@ -33,10 +34,7 @@ class Erasure(ErasureRecord, frozen=True, kw_only=True):
     @property
     def range_end(self) -> bytes:
         """The end is exclusive, and empty if no key is beyond the range."""
-        if not self.is_prefix:
-            return self.key + b"\0"
-        trimmed = self.key.rstrip(b"\xff")
-        return trimmed and trimmed[:-1] + bytes((trimmed[-1] + 1,))
+        return end_of(self.key) if self.is_prefix else self.key + b"\0"
 
     def overlaps(self, start: bytes, end: bytes) -> bool:
         """Whether it covers a key from `start` to `end`. `end` is exclusive; empty means unbounded."""

@@ -7,11 +7,12 @@ finds a daily job. A burst that is shorter than two such periods leaves one of t
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Final
 
 from etcray_storage.history.manifest import Part
-from etcray_storage.history.retention import Retention
+from etcray_storage.history.retention import STEPS, Retention
 
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
@@ -22,22 +23,38 @@ PERIODS: Final = 4
 def growth_in_a_week(parts: Sequence[Part], retention: Retention, now_ms: int) -> int:
     """The bytes that the parts will gain if the writes go on, but no more than the retention allows."""
     written = [part for part in parts if not part.base]
-    per_ms = max(_lasting_rate(written, period_ms, now_ms) for period_ms in (HOUR_MS, DAY_MS))
+    per_ms = _lasting_rate(written, now_ms)
     if not per_ms:
         return 0
-    size = sum(part.bytes for part in written)
-    growths = [per_ms * WEEK_MS]
-    if retention.bytes is not None:
-        growths.append(retention.bytes - sum(part.bytes for part in parts))
-    if retention.age_seconds is not None:
-        growths.append(per_ms * retention.age_seconds * 1000 - size)
-    if retention.revisions is not None:
+    size, total = sum(part.bytes for part in written), sum(part.bytes for part in parts)
+    ages = [retention.age_seconds, *(age for _, age in retention.prefixes)]
+    growths = [_growth_by_age(written, ages, per_ms, now_ms)]
+    is_all_limited = None not in ages[1:]
+    if retention.bytes is not None and (is_all_limited or total <= retention.bytes * (1 + 2 / STEPS)):
+        growths.append(retention.bytes - total)
+    if retention.revisions is not None and is_all_limited:
         revisions = sum(part.last_revision - part.first_revision + 1 for part in written)
         growths.append(size * retention.revisions / max(revisions, 1) - size)
     return max(0, int(min(growths)))
 
 
-def _lasting_rate(parts: Sequence[Part], period_ms: int, now_ms: int) -> float:
+def _growth_by_age(parts: Sequence[Part], ages: Sequence[int | None], per_ms: float, now_ms: int) -> float:
+    """With several ages, the parts that are older than the short ones show how much of the growth stays."""
+    ages_ms = [math.inf if age is None else age * 1000 for age in ages]
+    short_ms = max((age for age in ages_ms if age <= WEEK_MS and age < max(ages_ms)), default=0)
+    thinned_ms = now_ms - int(short_ms * (1 + 1 / STEPS))
+    old = [part for part in parts if not short_ms or part.time_ms_max <= thinned_ms]
+    old_bytes, rate = sum(part.bytes for part in old), _lasting_rate(old, thinned_ms)
+    filling = per_ms * short_ms - (sum(part.bytes for part in parts) - old_bytes)
+    staying = min(rate * WEEK_MS, rate * (max(ages_ms) - short_ms) - old_bytes) if rate else 0
+    return max(0, filling) + max(0, staying)
+
+
+def _lasting_rate(parts: Sequence[Part], now_ms: int) -> float:
+    return max(_rate_over(parts, period_ms, now_ms) for period_ms in (HOUR_MS, DAY_MS))
+
+
+def _rate_over(parts: Sequence[Part], period_ms: int, now_ms: int) -> float:
     """In bytes per millisecond."""
     sizes = [0] * PERIODS
     for part in parts:

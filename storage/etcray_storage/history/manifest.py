@@ -18,10 +18,12 @@ from etcray_storage.files.atomic import publish
 from etcray_storage.files.engine import translated
 from etcray_storage.files.syncing import sync_file
 from etcray_storage.history.erasures import Erasure
+from etcray_storage.history.horizons import Horizons
 from etcray_storage.history.rows import Compaction, Gap
 
-FORMAT: Final = 2
-"""Format 2 added erasures, and with them NULL values. A history without any is still written as format 1."""
+FORMAT: Final = 3
+"""Format 2 added erasures, and with them NULL values. Format 3 added `horizons`. A history is written in the
+lowest format that can hold it."""
 NAME: Final = "manifest.json"
 PARTS: Final = "parts"
 HEARTBEAT: Final = "etcray-heartbeat.json"
@@ -42,8 +44,7 @@ class Part(msgspec.Struct, frozen=True):
     checksum: int
     """CRC-32 of the file."""
     base: bool = False
-    """The part replaces dropped ones: the state at `last_revision`, with each key's row at its original
-    revision."""
+    """The part is the first, and retention has dropped the history's oldest revisions."""
 
 
 class Manifest(msgspec.Struct, frozen=True):
@@ -54,13 +55,18 @@ class Manifest(msgspec.Struct, frozen=True):
     sequence: int
     """The number of the tail. It grows with every seal, so no file name is used twice."""
     parts: tuple[Part, ...] = ()
-    """The parts are in revision order and do not overlap. A base, if there is one, is the first."""
+    """The parts are in revision order and do not overlap."""
     gaps: tuple[Gap, ...] = ()
     """The gaps are in order, do not overlap, and are all below the position."""
     compactions: tuple[Compaction, ...] = ()
     """The compactions that were known when the tail was begun. Later ones are in the tail."""
     erasures: tuple[Erasure, ...] = ()
     """The oldest erasure comes first."""
+    horizons: Horizons = ()
+    """They are listed only while they differ by prefix. What all keys lack is a gap."""
+    swept: Horizons = ()
+    """The horizons up to which the parts are known to have no row that retention drops. Where they are
+    behind, retention only reads the keys again, so earlier releases may ignore them."""
 
     @property
     def is_erasing(self) -> bool:
@@ -84,7 +90,8 @@ class _Format(msgspec.Struct, frozen=True):
 def write_manifest(directory: Path, manifest: Manifest) -> None:
     """Durably replace the manifest."""
     if manifest.format <= FORMAT:
-        manifest = msgspec.structs.replace(manifest, format=FORMAT if manifest.erasures else 1)
+        lowest = 3 if manifest.horizons else 2 if manifest.erasures else 1
+        manifest = msgspec.structs.replace(manifest, format=lowest)
     write_checked(directory / NAME, manifest)
 
 

@@ -21,7 +21,6 @@ from etcray_storage.errors import StorageCorruptError
 from etcray_storage.files.engine import translated
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.protocol.limits import (
-    HISTORY_MERGE_BYTES,
     HISTORY_MERGE_PARTS,
     HISTORY_ROW_GROUP_ROWS,
     KIB,
@@ -42,16 +41,11 @@ _WIDE: Final = {pa.binary(): pa.large_binary(), pa.string(): pa.large_string()}
 _BUFFER_BYTES: Final = 256 * KIB
 
 
-def side_by_side(paths: Sequence[Path]) -> int:
-    """How many of the first parts `newest_rows` can merge at once; at least two."""
-    size = 0
+def uncompressed_bytes(path: Path) -> int:
+    """Raises StorageCorruptError."""
     with _reporting_damage():
-        for count, path in enumerate(paths[:HISTORY_MERGE_PARTS]):
-            metadata = parquet.read_metadata(path)
-            size += max(metadata.row_group(n).total_byte_size for n in range(metadata.num_row_groups))
-            if count >= 2 and size > HISTORY_MERGE_BYTES:
-                return count
-    return min(len(paths), HISTORY_MERGE_PARTS)
+        metadata = parquet.read_metadata(path)
+    return sum(metadata.row_group(number).total_byte_size for number in range(metadata.num_row_groups))
 
 
 def newest_rows(paths: Sequence[Path], schema: pa.Schema = ROWS_SCHEMA) -> Iterator[pa.Table]:

@@ -1,6 +1,6 @@
 """Free disk space by dropping the oldest revisions of the history once, on request.
 
-Pruning is retention by size. It has to write the state at the cut before it can remove anything, so the
+Pruning is retention by size. It has to write the rows that stay before it can remove anything, so the
 history's directory holds a reserve (`Ballast`) that is released when the disk has no other space.
 
 A copy lists the prunings that it has made in `prunings.json`, and repeats the others that the log has.
@@ -71,8 +71,8 @@ def make_reserve(store: HistoryStore) -> None:
 
 
 def prune(store: HistoryStore, keep_bytes: int, is_cancelled: Callable[[], bool] = lambda: False) -> None:
-    """Drop the oldest parts until the rest takes at most `keep_bytes`, or only the newest part and its base
-    are left. Raises StorageFullError if there is no space for the base, StorageCorruptError as `forget`."""
+    """Drop the oldest revisions of all keys until the rest takes at most `keep_bytes`, or little but the
+    current values is left. Raises as `HistoryStore.forget` does."""
     retention = Retention(bytes=keep_bytes)
     with store.forgetting:
         _drop(store, retention, is_cancelled)

@@ -43,7 +43,7 @@ class DamagedTransferError(Exception):
 def extent_in(store: HistoryStore) -> Extent:
     snapshot = store.snapshot()
     snapshot.release()
-    return extent_of(snapshot.position, snapshot.sealed, snapshot.gaps)
+    return extent_of(snapshot.position, snapshot.sealed, snapshot.gaps, snapshot.horizons)
 
 
 def make_offer(store: HistoryStore) -> Offer:
@@ -56,8 +56,8 @@ def make_offer(store: HistoryStore) -> Offer:
         snapshot.release()
         position = store.manifest.sealed_through if snapshot.tail else snapshot.position
     gaps = [gap for gap in snapshot.gaps if gap.last < position]
-    extent = extent_of(position, snapshot.sealed, gaps)
-    return Offer(extent, snapshot.sealed, tuple(snapshot.compactions), snapshot.erasures)
+    extent = extent_of(position, snapshot.sealed, gaps, snapshot.horizons)
+    return Offer(extent, snapshot.sealed, tuple(snapshot.compactions), snapshot.erasures, snapshot.horizons)
 
 
 def read_piece(store: HistoryStore, part: Part, offset: int) -> bytes | None:
@@ -152,6 +152,7 @@ class Receiver:
                 offer.extent.position,
                 erasures=after_transfer(own.erasures, offer.erasures, after),
                 compactions=sorted(compactions.values()),
+                new_horizons=offer.horizons if after == EVERYTHING else None,
             )
 
     def abort(self) -> None:

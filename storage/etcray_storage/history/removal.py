@@ -13,6 +13,7 @@ from etcray_storage.history.parts import remove_unlisted
 from etcray_storage.history.pruning import PRUNINGS
 from etcray_storage.history.spill import SPILL, remove_spill_files
 from etcray_storage.history.store import LOCK
+from etcray_storage.history.uptime import UPTIME
 
 
 def remove_store(directory: Path, other_names: Iterable[str]) -> None:
@@ -21,8 +22,8 @@ def remove_store(directory: Path, other_names: Iterable[str]) -> None:
     with translated(f"remove {directory}"):
         if (directory / PARTS).is_dir():
             remove_unlisted(directory, Manifest(FORMAT, "", sequence=0))
-        temporary = f"{PRUNINGS}.new", f"{RECEIPTS}.new", f"{HEARTBEAT}.new"
-        for name in (NAME, PRUNINGS, RECEIPTS, HEARTBEAT, *temporary, BALLAST, LOCK, *other_names):
+        records = PRUNINGS, RECEIPTS, HEARTBEAT, UPTIME
+        for name in (NAME, *records, *(f"{one}.new" for one in records), BALLAST, LOCK, *other_names):
             (directory / name).unlink(missing_ok=True)
         remove_spill_files(directory)
     for path in (*(directory / SPILL).glob("[0-9]*"), directory / SPILL, directory / PARTS, directory):

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from collections import Counter
-from collections.abc import Callable, Sequence
-from contextlib import suppress
-from itertools import takewhile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -24,21 +22,25 @@ from etcray_storage.errors import (
 from etcray_storage.files.engine import translated
 from etcray_storage.files.locks import open_lock_file, take_lock
 from etcray_storage.files.syncing import sync_directory
+from etcray_storage.history import horizons
 from etcray_storage.history.base import BaseBuilder
+from etcray_storage.history.dropping import Merging, Replacement, sweep, wanted_horizons
 from etcray_storage.history.erasures import Erasure, at_position, redacted
 from etcray_storage.history.growth import growth_in_a_week
+from etcray_storage.history.horizons import Horizons
 from etcray_storage.history.imports import Mark, imported, marks_in_part
 from etcray_storage.history.manifest import FORMAT, NAME, PARTS, Manifest, Part, read_manifest, write_manifest
-from etcray_storage.history.merge import in_groups_by_key, newest_rows, side_by_side, without_deletions
+from etcray_storage.history.merge import in_groups_by_key
 from etcray_storage.history.parts import remove_unlisted, why_damaged, write_part
-from etcray_storage.history.retention import Retention, expired_through, gaps_after_cut, parts_to_drop
+from etcray_storage.history.retention import STEPS, Retention, gaps_after_cut
 from etcray_storage.history.rows import ROWS_SCHEMA, Compaction, Gap, HistoryBatch
 from etcray_storage.history.spill import SPILL, remove_spill_files
 from etcray_storage.history.tail import Tail, above
 from etcray_storage.history.times import StretchCache
+from etcray_storage.history.uptime import Uptime
 from etcray_storage.lineage import Ancestor, Lineage
 from etcray_storage.protocol.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
-from etcray_storage.revisions.timeline import CLOCK_SKEW_MS, Stretch, Timeline, timeline_of
+from etcray_storage.revisions.timeline import Stretch, Timeline, timeline_of
 
 HISTORY_COMPACTIONS_MAX: Final = 10_000
 """The history remembers this many of the newest compactions."""
@@ -78,6 +80,8 @@ class Snapshot:
         """Two snapshots of one epoch differ only in rows at the end of the tail."""
         self.position: Final = tail.position
         self.gaps: Final = list(manifest.gaps)
+        self.horizons: Final = manifest.horizons
+        self.swept: Final = manifest.swept
         self.imports: Final = imported([*marks, *tail.marks])
         self.lineage: Final = Lineage(manifest.cluster_id, store.ancestors)
         self.forgets: Final = store.retention != Retention()
@@ -122,11 +126,11 @@ class HistoryStore:
         self._tail = tail
         self._marks = {part: marks_in_part(directory / PARTS / part.name, part) for part in manifest.parts}
         self._now_ms: Callable[[], int] = lambda: 0
-        self._steady_since: tuple[int, float] | None = None
-        """The wall clock and the monotonic clock when retention first read them, or last saw a jump."""
+        self._uptime: Final = Uptime(directory)
+        self._merging: Final = Merging(directory)
         self.stretches: Final = StretchCache()
         self.forgetting = threading.RLock()
-        """This lock is held while parts are dropped. It is taken before `changing`."""
+        """This lock is held while parts are written again. It is taken before `changing`."""
         self.changing = threading.RLock()
         """This lock is held while the tail or the manifest is written."""
         self._mutex = threading.Lock()
@@ -287,9 +291,10 @@ class HistoryStore:
         *,
         erasures: tuple[Erasure, ...] | None = None,
         compactions: Sequence[Compaction] = (),
+        new_horizons: Horizons | None = None,
     ) -> None:
         """Atomically make these parts and an empty tail the history. Erasures and compactions stay unless
-        they are given.
+        they are given. `new_horizons` are those of parts that replace the store's own.
 
         1. A crash before the manifest is replaced leaves files that it does not name; the next start
            removes them, and the old tail has all rows. 2. A crash after it leaves the old tail, which is
@@ -300,9 +305,17 @@ class HistoryStore:
             -HISTORY_COMPACTIONS_MAX:
         ]
         erasures = at_position(self._manifest.erasures if erasures is None else erasures, position)
-        manifest = Manifest(
-            FORMAT, self._manifest.cluster_id, self._manifest.sequence + 1, parts, gaps, noted, erasures
+        manifest = msgspec.structs.replace(
+            self._manifest,
+            sequence=self._manifest.sequence + 1,
+            parts=parts,
+            gaps=gaps,
+            compactions=noted,
+            erasures=erasures,
+            swept=horizons.cut_at(self._manifest.swept, position),
         )
+        if new_horizons is not None or not parts:
+            manifest = msgspec.structs.replace(manifest, horizons=new_horizons or (), swept=())
         tail = Tail.create(self.directory / manifest.tail_name, position)
         try:
             self._replace(manifest, tail)
@@ -364,68 +377,77 @@ class HistoryStore:
     def forget(
         self, is_cancelled: Callable[[], bool] = lambda: False, retention: Retention | None = None
     ) -> bool:
-        """Drop some of the oldest parts that exceed retention. Returns True if more remain to drop. Appends
-        continue meanwhile. Raises StorageCorruptError if a part is damaged; `verify` finds it."""
+        """Take a step of retention. Returns True if another is due at once. Appends continue meanwhile.
+        Raises StorageFullError, or StorageCorruptError if a part is damaged; `verify` finds it."""
         with self.forgetting:
-            return self._forget(is_cancelled, retention or self.retention)
-
-    def _forget(self, is_cancelled: Callable[[], bool], retention: Retention) -> bool:
-        expired = self._expired(retention)
-        with self.changing:
-            if not self._droppable(retention, expired):
+            limits, now_ms = retention or self.retention, self._now_ms()
+            uptime = self._uptime.until(now_ms)
+            if limits == Retention():
                 return False
-            with suppress(StorageFullError):  # dropping may be what makes the space
-                self.seal()  # the newest part always stays: that is not the one before the tail
-            dropped = self._manifest.parts[: self._droppable(retention, expired)]
-            sequence, snapshot = self._manifest.sequence, self.snapshot()
-        try:
-            paths = [self.directory / PARTS / part.name for part in dropped]
-            dropped = dropped[: side_by_side(paths)]
-            name = f"{sequence:08}-base-{dropped[-1].last_revision}.parquet"
-            rows = newest_rows(paths[: len(dropped)])
-            base = write_part(
-                without_deletions(takewhile(lambda _: not is_cancelled(), rows)),
-                self.directory, name, 1, dropped[-1].last_revision, base=True,
-            )  # fmt: skip
-            if not is_cancelled():
-                self._put_in_place(dropped, base)
-        finally:
-            snapshot.release()
-        return self._droppable(retention, expired) > 0
+            self._seal_if(lambda: self._tail_exceeds(limits.bytes))
+            with self._pinned() as snapshot:
+                wanted = wanted_horizons(snapshot, snapshot.swept, limits, now_ms, uptime)
+            if wanted != snapshot.swept:
+                self._seal_if(lambda: horizons.latest(wanted) > self._manifest.sealed_through)
+                reached = self._sweep(wanted, is_cancelled)
+                if reached != snapshot.swept and (reached != wanted or limits.bytes is not None):
+                    return True
+            self._merge(is_cancelled)
+            return False
 
-    def _put_in_place(self, dropped: tuple[Part, ...], base: Part | None) -> None:
-        """Replace the oldest parts with their base, unless they were dropped as damaged meanwhile."""
-        with self.changing:
-            manifest = self._manifest
-            if manifest.parts[: len(dropped)] != dropped:
-                return
-            kept = (() if base is None else (base,)) + manifest.parts[len(dropped) :]
-            gaps = gaps_after_cut(manifest.gaps, dropped[-1].last_revision)
-            try:
-                self._replace(msgspec.structs.replace(manifest, parts=kept, gaps=gaps), self._tail)
-            except StorageFullError:
-                if base is not None:
-                    (self.directory / PARTS / base.name).unlink()
-                raise
-
-    def _droppable(self, retention: Retention, expired: int) -> int:
-        return parts_to_drop(self._manifest.parts, retention, self.position, expired)
-
-    def _expired(self, retention: Retention) -> int:
-        if retention.age_seconds is None:
-            return 0
-        now_ms, seconds = self._now_ms(), time.monotonic()
-        since_ms, since_seconds = self._steady_since or (now_ms, seconds)
-        if abs(now_ms - since_ms - (seconds - since_seconds) * 1000) > CLOCK_SKEW_MS:
-            since_ms, since_seconds = now_ms, seconds
-        self._steady_since = since_ms, since_seconds
+    @contextmanager
+    def _pinned(self) -> Iterator[Snapshot]:
         snapshot = self.snapshot()
         try:
-            stretches = snapshot.stretches()
+            yield snapshot
         finally:
             snapshot.release()
-        expired = expired_through(stretches, retention.age_seconds * 1000, now_ms, now_ms - since_ms)
-        return min(expired, snapshot.position)
+
+    def _seal_if(self, is_due: Callable[[], bool]) -> None:
+        with self.changing, suppress(StorageFullError):  # dropping may be what makes the space
+            if is_due():
+                self.seal()
+
+    def _tail_exceeds(self, limit: int | None) -> bool:
+        """Whether the tail has a notable share in an excess over this limit of bytes."""
+        if limit is None:
+            return False
+        with translated(f"read {self._tail.path}"):
+            own = self._tail.path.stat().st_size
+        size = own + sum(part.bytes for part in self._manifest.parts)
+        return size > limit and own > size / STEPS
+
+    def _sweep(self, wanted: Horizons, is_cancelled: Callable[[], bool]) -> Horizons:
+        """Returns the horizons that are swept afterwards."""
+        with self._pinned() as snapshot:
+            if snapshot.sealed:
+                done = sweep(self.directory, snapshot.sealed, snapshot.swept, wanted, is_cancelled)
+                self._put_in_place(done, snapshot.sealed, is_cancelled)
+        return self._manifest.swept
+
+    def _merge(self, is_cancelled: Callable[[], bool]) -> None:
+        """Each merge leaves fewer parts, so the loop ends."""
+        with suppress(StorageFullError):
+            while not is_cancelled():
+                with self._pinned() as snapshot:
+                    done = self._merging.merged(snapshot.sealed, snapshot.swept, is_cancelled)
+                    if done is None:
+                        return
+                    self._put_in_place(done, snapshot.sealed, is_cancelled)
+
+    def _put_in_place(
+        self, done: Replacement, read: tuple[Part, ...], is_cancelled: Callable[[], bool]
+    ) -> None:
+        """Atomically replace the parts, unless one that was `read` has been dropped as damaged meanwhile."""
+        with self.changing:
+            if is_cancelled() or self._manifest.parts[: len(read)] != read:
+                done.discard(self.directory)
+                return
+            try:
+                self._replace(_after(self._manifest, done), self._tail)
+            except StorageFullError:
+                done.discard(self.directory)
+                raise
 
     def clear(self) -> None:
         """Drop all revisions, also on a full disk. The position goes back to 1; the erasures stay."""
@@ -532,16 +554,30 @@ def _intact(directory: Path, manifest: Manifest, damage: list[str], thorough: bo
     return manifest.parts
 
 
+def _after(manifest: Manifest, done: Replacement) -> Manifest:
+    """The manifest after a step of retention."""
+    parts, gaps = [*done.new, *manifest.parts[len(done.old) :]], manifest.gaps
+    if (floor := horizons.earliest(done.swept)) > horizons.earliest(manifest.swept):
+        gaps = gaps_after_cut(gaps, floor)
+    if parts and (manifest.parts[0].base or gaps != manifest.gaps):
+        parts[0] = msgspec.structs.replace(parts[0], base=True)
+    known = horizons.combined(max, manifest.horizons, done.swept)
+    listed = known if horizons.latest(known) > floor else ()
+    return msgspec.structs.replace(manifest, parts=tuple(parts), gaps=gaps, horizons=listed, swept=done.swept)
+
+
 def _cut(manifest: Manifest, intact: tuple[Part, ...]) -> Manifest:
     """The manifest cut after these parts. A gap that extends past the cut is dropped whole, with its parts,
-    because the deletions at its end would be missing."""
+    because the deletions at its end would be missing. Horizons past the cut stay: the rows that are fetched
+    again do not bring back the earlier ones that they replaced."""
     through = intact[-1].last_revision if intact else 1
     for gap in manifest.gaps:
         if gap.first <= through <= gap.last:
             intact = tuple(part for part in intact if part.last_revision < gap.first)
             through = intact[-1].last_revision if intact else 1
     gaps = tuple(gap for gap in manifest.gaps if gap.last < through)
-    return msgspec.structs.replace(manifest, parts=intact, gaps=gaps)
+    listed, swept = (manifest.horizons, horizons.cut_at(manifest.swept, through)) if intact else ((), ())
+    return msgspec.structs.replace(manifest, parts=intact, gaps=gaps, horizons=listed, swept=swept)
 
 
 def _free_sequence(directory: Path, manifest: Manifest) -> int:

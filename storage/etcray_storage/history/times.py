@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from heapq import nlargest
 from itertools import pairwise
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import pyarrow as pa
 import pyarrow.compute as compute
@@ -24,6 +24,39 @@ pauses."""
 
 COLUMNS: Final = ["main", "time_ms"]
 WITH_AUTHORS: Final = [*COLUMNS, "author"]
+
+
+class History(Protocol):
+    """The part of `store.Snapshot` that lookups use."""
+
+    @property
+    def sealed(self) -> Sequence[Part]: ...
+
+    @property
+    def parts(self) -> Sequence[str]: ...
+
+    @property
+    def tail(self) -> Sequence[pa.Table]: ...
+
+    @property
+    def position(self) -> int: ...
+
+    def stretches(self) -> list[Stretch]: ...
+
+
+def first_at(history: History, timeline: Timeline, time_ms: int) -> int:
+    """The first revision that is dated at or after this time, or else the one after the position. Raises
+    StorageCorruptError."""
+    stretches = map(timeline.dated, history.stretches())
+    first = next((one.first for one in stretches if one.last_ms >= time_ms), None)
+    if first is None:
+        return history.position + 1
+    parts = zip(history.parts, history.sealed, strict=True)
+    path = next((path for path, part in parts if part.last_revision >= first), None)
+    rows = pa.concat_tables(history.tail) if path is None else times_in(Path(path))
+    return int(
+        compute.min(rows["main"].filter(compute.greater_equal(dated(rows, timeline), time_ms))).as_py()
+    )
 
 
 def times_in(path: Path) -> pa.Table:

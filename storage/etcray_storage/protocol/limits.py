@@ -166,8 +166,8 @@ reading one key or prefix cheap, and do not make the file larger."""
 
 HISTORY_MERGE_PARTS: Final = 32
 HISTORY_MERGE_BYTES: Final = 32 * MIB
-"""The most parts that are merged at once, for retention and for comparing a base. Fewer are merged if their
-largest row groups together exceed HISTORY_MERGE_BYTES. Reading takes about five times that much memory."""
+"""The most parts whose keys are merged at once, for retention and for comparing a base. A step of retention
+holds about HISTORY_MERGE_BYTES of keys or rows, which takes about five times that much memory."""
 
 HISTORY_QUERY_WORKERS: Final = 3
 """The number of processes that run users' SQL, which is also the most queries that run at once."""

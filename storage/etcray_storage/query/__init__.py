@@ -14,6 +14,9 @@ Each of these imports only from those below it:
 `messages` is the protocol between the pool and a worker, `engine` is the locked DuckDB of one query, and
 `result_types` maps the types of its result to Arrow. `limits` says what one query may use.
 
+Retention may differ by prefix. `syntax.key_ranges` finds the keys of a statement, and the latest of their
+horizons becomes a gap for it. So the tables, refusals and warnings know only gaps.
+
 SQL is untrusted code and DuckDB has no internal isolation, so there are four independent layers of defence:
 
 1. The syntax tree is checked against an allow list (`checking`), because a SELECT can contain a DELETE or a

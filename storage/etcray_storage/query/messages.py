@@ -16,6 +16,7 @@ from typing import Any, BinaryIO, Final
 import msgspec
 
 from etcray_storage.history.erasures import Erasure
+from etcray_storage.history.horizons import Horizons
 from etcray_storage.history.rows import Gap, merged
 from etcray_storage.lineage import Lineage
 from etcray_storage.protocol.limits import (
@@ -110,7 +111,7 @@ class Run(msgspec.Struct, frozen=True):
     sizes: list[int]
     memory_mib: int
     forgets: bool = False
-    """Whether retention is configured. If so, a gap at the beginning needs no warning."""
+    """Whether retention is configured. If so, whole keys may be missing from the beginning."""
     request_files: list[str] = []
     keeps_requests: bool = False
     knows_sides: bool = True
@@ -130,6 +131,10 @@ class Run(msgspec.Struct, frozen=True):
     part_rows: list[int] = []
     part_times: list[int] = []
     """The number of rows and the latest time of each part."""
+    horizons: Horizons = ()
+    """`deciding.with_horizons` turns those of the statement's keys into a gap."""
+    dropped: str = ""
+    """The keys because of which it has done so; empty if it has not."""
 
     @property
     def unknown(self) -> list[Gap]:

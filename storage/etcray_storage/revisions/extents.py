@@ -22,6 +22,8 @@ class Extent(msgspec.Struct, frozen=True):
     """The first and the last revision of each, in order."""
     dropped_through: int = 0
     """The end of the first gap, if retention or pruning made it."""
+    latest_horizon: int = 0
+    """Before this revision, retention has dropped rows of some prefixes only; 0 if it has not."""
 
 
 def has_all_of(one: Extent, other: Extent) -> bool:
@@ -46,6 +48,8 @@ def continues(own: Extent, other: Extent) -> int | None:
     if other.position <= own.position:
         return None
     if own.position == EVERYTHING or other.dropped_through >= own.position:
+        return EVERYTHING
+    if other.latest_horizon > own.position:  # it may have dropped the deletions of this copy's keys
         return EVERYTHING
     gaps = [gap for gap in other.gaps if gap != (1, own.position)]  # a first state has no deletions
     if any(first <= own.position <= last for first, last in gaps):

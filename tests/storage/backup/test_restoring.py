@@ -94,7 +94,7 @@ def test_the_history_has_every_row_up_to_the_restored_revision(store, model, tmp
 
 
 def test_the_history_keeps_its_base_and_its_gaps(store: HistoryStore, model: Model, tmp_path: Path) -> None:
-    store.retention = Retention(revisions=10)
+    store.retention = Retention(revisions=14)
     store.forget()
     model.grow(random.Random(6), 40)
     base = store.begin_base(80)

@@ -24,9 +24,10 @@ FORGET = """
 import sys
 from pathlib import Path
 import pyarrow
-from etcray_storage.history import merge, parts
+from etcray_storage.history import dropping, merge, parts
 parts.HISTORY_ROW_GROUP_BYTES = 1 << 17
-merge.HISTORY_PIECE_BYTES = merge.HISTORY_MERGE_BYTES = 1 << 19
+merge.HISTORY_PIECE_BYTES = dropping.HISTORY_MERGE_BYTES = 1 << 19
+dropping.HISTORY_MERGE_PARTS = 4
 from etcray_storage.files.engine import configure_arrow
 configure_arrow()
 from etcray_storage.history.retention import Retention

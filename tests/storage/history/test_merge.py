@@ -10,7 +10,7 @@ import pytest
 
 from etcray_storage.history import merge, parts
 from etcray_storage.history.manifest import PARTS
-from etcray_storage.history.merge import KEYS_SCHEMA, newest_rows, side_by_side, sorted_by_key, write_keys
+from etcray_storage.history.merge import KEYS_SCHEMA, newest_rows, sorted_by_key, write_keys
 from etcray_storage.history.parts import write_part
 from tests.history.model import Model, rows_table
 
@@ -51,16 +51,3 @@ def test_row_groups_are_small_in_rows_and_bytes(monkeypatch: pytest.MonkeyPatch)
             assert len(values) <= 10
             assert sum(values) <= 100 or len(values) == 1
         assert len(groups) <= 9
-
-
-def test_large_parts_are_read_two_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / PARTS).mkdir()
-    row = (2, 0, b"k", random.Random(1).randbytes(10_000), 2, 1, 0, False, 1, "")
-    paths = [tmp_path / PARTS / f"{number}" for number in range(40)]
-    for path in paths:
-        write_part([rows_table([row])], tmp_path, path.name, 2, 2)
-    assert side_by_side(paths) == merge.HISTORY_MERGE_PARTS
-    monkeypatch.setattr(merge, "HISTORY_MERGE_BYTES", 55_000)
-    assert side_by_side(paths) == 5
-    monkeypatch.setattr(merge, "HISTORY_MERGE_BYTES", 1)
-    assert side_by_side(paths) == 2

@@ -122,16 +122,15 @@ def test_answers_that_lack_revisions_say_so(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_beginning_that_retention_dropped_is_no_news(tmp_path: Path) -> None:
+def test_a_beginning_that_retention_dropped_is_told(tmp_path: Path) -> None:
     model = grown(13, 40)
-    store = open_store(tmp_path, Retention(revisions=1))
+    store = open_store(tmp_path, Retention(revisions=10))
     for after in (1, 10, 20, 30):
         store.append(model.batch(after, after // 10 * 10 + 10))
         store.seal()
     store.forget()
     assert store.status().gaps == [Gap(1, 29)]
-    assert warning_of(ask(store, "FROM history")) == ""
-    store.retention = Retention()
+    assert warning_of(ask(store, "FROM history WHERE mod_revision > 30")) == ""
     assert "lacks revisions 1 to 29:" in warning_of(ask(store, "FROM history"))
     store.close()
 
@@ -219,13 +218,13 @@ def test_a_base_of_an_empty_store_forgets_what_was_before_it(tmp_path: Path) -> 
     ("retention", "first"),
     [
         (Retention(), 1),
-        (Retention(revisions=25), 70),
+        (Retention(revisions=25), 74),
         (Retention(revisions=20), 80),
-        (Retention(age_seconds=0), 90),
-        (Retention(bytes=1), 90),
+        (Retention(age_seconds=0), 100),
+        (Retention(bytes=1), 100),
     ],
 )
-def test_retention_drops_whole_parts_and_keeps_every_later_state(
+def test_retention_drops_old_revisions_and_keeps_every_later_state(
     tmp_path: Path, retention: Retention, first: int
 ) -> None:
     model = grown(8, 99)
@@ -248,7 +247,7 @@ def test_retention_drops_whole_parts_and_keeps_every_later_state(
 
 def test_a_dropped_part_stays_until_its_snapshot_is_released(tmp_path: Path) -> None:
     model = grown(9, 40)
-    store = open_store(tmp_path, Retention(revisions=1))
+    store = open_store(tmp_path, Retention(revisions=10))
     for after in (1, 10, 20, 30):
         store.append(model.batch(after, after + 10 if after > 1 else 10))
         store.seal()
@@ -256,7 +255,7 @@ def test_a_dropped_part_stays_until_its_snapshot_is_released(tmp_path: Path) -> 
     store.forget()
     assert all(Path(part).exists() for part in snapshot.parts)
     snapshot.release()
-    assert [Path(part).exists() for part in snapshot.parts] == [False, False, False, True]
+    assert [Path(part).exists() for part in snapshot.parts] == [False] * 4
     store.close()
 
 

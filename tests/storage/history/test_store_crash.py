@@ -91,7 +91,7 @@ def test_forgetting_is_done_or_not_done_whenever_it_is_cut_off(
 ) -> None:
     opened, model = filled(tmp_path / "live", 2)
     images = StoreImages(tmp_path / "live", tmp_path)
-    opened.retention = Retention(revisions=1)
+    opened.retention = Retention(revisions=5)
     with monkeypatch.context() as patched:
         images.before_all(patched)
         opened.forget()

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TextIO
 import msgspec
 
 from etcray.cli.output import columns
+from etcray.config.option_types import show_age
 from etcray.health import kinds
 from etcray.launching.serving.readiness import describe_missing
 from etcray.protocol.conditions import Condition, Severity
@@ -322,7 +323,9 @@ def retention_of(history: HistoryReport) -> str:
         None if history.retention_bytes is None else show_bytes(history.retention_bytes),
     ]
     told = [limit for limit in limits if limit is not None]
-    return f"keeps at most {', '.join(told)}" if told else "has no retention limit"
+    own = ", ".join(f"{prefix} {show_age(seconds)}" for prefix, seconds in history.retention_prefixes)
+    general = f"keeps at most {', '.join(told)}" if told else "has no retention limit"
+    return f"{general}, but keeps {own}" if own else general
 
 
 def backups_of(history: HistoryReport) -> str:

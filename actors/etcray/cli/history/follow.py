@@ -22,11 +22,12 @@ from etcray.cli.history.key_log import (
 from etcray.cli.history.moments import Moment
 from etcray.cli.history.pages import ROWS_MAX
 from etcray.cli.history.sql import QueryOptions, warn_of_gaps
-from etcray.cli.history.subjects import Subject, shown_condition
+from etcray.cli.history.subjects import Subject, key_condition, shown_condition
 from etcray.cli.interrupts import interruptible
 from etcray.cli.output import print_json
 from etcray.client import Change, Client, HistoryGapError
 from etcray.client.errors import ExhaustedError, SqlError, UnavailableError
+from etcray.client.restoring import about_keys
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.support.terminal import say
 from etcray_storage.protocol.own_keys import OWN_PREFIX, hides_own_keys
@@ -117,7 +118,8 @@ def _print_timeline(found: change_log.Timeline, at: ClientOptions, display: Disp
 
 def _changes(client: Client, prefix: bytes, since: Moment | None, limit: int) -> Iterator[Change]:
     if isinstance(since, datetime):
-        warn_of_gaps(found := client.sql("SELECT revision_at(?)", [since]))
+        keys, bounds = key_condition(prefix, prefix=True)
+        warn_of_gaps(found := client.sql(about_keys(keys) + "SELECT revision_at(?)", [*bounds, since]))
         since = int(found.fetchall()[0][0])
     elif since is None:
         since = _start(client, prefix, limit)
@@ -150,7 +152,9 @@ def _without_own_keys(changes: Iterable[Change]) -> Iterator[Change]:
 def _start(client: Client, prefix: bytes, limit: int) -> int:
     """The revision to follow from: just before the newest `limit` changes (0: all), but after the last
     gap."""
-    ((after_gaps,),) = client.sql("SELECT coalesce(max(last_revision) + 1, 0) FROM gaps")
+    keys, bounds = key_condition(prefix, prefix=True)
+    query = about_keys(keys) + "SELECT coalesce(max(last_revision) + 1, 0) FROM gaps"
+    ((after_gaps,),) = client.sql(query, bounds)
     since = 0
     if limit:
         condition, parameters = shown_condition(prefix, prefix=True)

@@ -18,6 +18,7 @@ from etcray.cli.history.pages import Queries, Row
 from etcray.cli.history.sql import ask
 from etcray.cli.history.subjects import Subject, key_condition, shown_condition
 from etcray.cli.output import expiry_text, print_json
+from etcray.client.restoring import about_keys
 from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
@@ -107,7 +108,7 @@ def diff(
     condition, parameters = key_condition(os.fsencode(prefix), prefix=True)
     with at.client() as client:
         queries = Queries(client, stale=stale)
-        first, last = _revisions(since, until, queries)
+        first, last = _revisions(since, until, queries, condition, parameters)
         changes = f"changes({first}, {last}) WHERE {condition} AND coalesce(old_value <> new_value, true)"
         rows: Iterable[Row]
         if stat and not at.json:
@@ -140,8 +141,10 @@ def _print_diff(rows: Iterable[Row], *, stat: bool, show_secrets: bool) -> Count
     return counts
 
 
-def _revisions(since: Moment, until: Moment | None, queries: Queries) -> tuple[int, int]:
-    first, last = _revision(since, queries), _revision(until, queries)
+def _revisions(
+    since: Moment, until: Moment | None, queries: Queries, keys: str, bounds: list[Any]
+) -> tuple[int, int]:
+    first, last = (_revision(one, queries, keys, bounds) for one in (since, until))
     if until is None and first > last:
         raise OptionsError(no_revision(first, last))
     if first < 1 or last < first:
@@ -149,12 +152,13 @@ def _revisions(since: Moment, until: Moment | None, queries: Queries) -> tuple[i
     return first, last
 
 
-def _revision(moment: Moment | None, queries: Queries) -> int:
+def _revision(moment: Moment | None, queries: Queries, keys: str, bounds: list[Any]) -> int:
     if moment is None:
         return queries.rows("SELECT 1", [])[1]
     if isinstance(moment, int):
         return moment
-    return int(queries.rows("SELECT revision_at(?) AS revision", [moment])[0][0]["revision"])
+    query = about_keys(keys) + "SELECT revision_at(?) AS revision"
+    return int(queries.rows(query, [*bounds, moment])[0][0]["revision"])
 
 
 def _kubernetes_notes(rows: list[Row], queries: Queries, display: Display) -> dict[int, str]:

@@ -36,7 +36,8 @@ def restore(
     client: Client, key: bytes, moment: Moment, at: ClientOptions, *, dry_run: bool, delete: bool
 ) -> None:
     """Raises CommandFailedError if the key changed meanwhile, or EtcrayError."""
-    revision = moment if isinstance(moment, int) else known_revision(client, moment, client.timeout)
+    keys = "key = $key", {"key": key}
+    revision = moment if isinstance(moment, int) else known_revision(client, keys, moment, client.timeout)
     value, lease, has_expired = _past(client, key, revision)
     deadline = lease if deadlines.is_deadline(lease) else 0
     now = client.get(key)

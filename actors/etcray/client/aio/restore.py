@@ -147,7 +147,7 @@ async def plan_restore(
         raise refusal("the keys under /etcray/ belong to etcray's own objects, which are never restored")
     # This fails for a user who may read only some of the keys. SQL would hide the others in silence.
     await client._call(calls.range(start, None, {"prefix": True, "count_only": True}))
-    revision = await known_revision(client, at, timeout)
+    revision = await known_revision(client, restoring.keys_under(start), at, timeout)
     query, parameters = restoring.differences_query(start, revision)
     found = await client.sql(query, parameters, timeout=timeout, rows_max=PLAN_KEYS_MAX)
     differences = [Difference(*row) for row in found.fetchall()]
@@ -159,17 +159,21 @@ async def plan_restore(
     return AsyncRestorePlan(client, (revision, found.revision), differences, writes, batch_keys)
 
 
-async def known_revision(client: AsyncStore, at: When, timeout: float | None) -> int:
-    """The revision that `at` names. Raises PreconditionError unless the history knows its state."""
+async def known_revision(
+    client: AsyncStore, keys: tuple[str, dict[str, bytes]], at: When, timeout: float | None
+) -> int:
+    """The revision that `at` names. Raises PreconditionError unless the history knows the state of the
+    `keys` there. They are a condition with its parameters."""
+    about, parameters = restoring.about_keys(keys[0]), keys[1]
     if isinstance(at, timedelta):
         at = datetime.now(UTC) - at
     if isinstance(at, datetime):
-        revision = await _revision_at(client, at, timeout)
+        revision = await _revision_at(client, about, {**parameters, "at": at}, timeout)
     elif type(at) is int and at >= 1:
         revision = at
     else:
         raise ValueError(f"at must be a revision, a datetime or a timedelta, not {at!r}")
-    gaps = await client.sql(restoring.GAP, [revision], timeout=timeout)
+    gaps = await client.sql(about + restoring.GAP, {**parameters, "at": revision}, timeout=timeout)
     if revision > gaps.revision:
         raise refusal(f"revision {revision} is in the future: the newest is {gaps.revision}")
     for first, last in gaps.fetchall():
@@ -179,9 +183,9 @@ async def known_revision(client: AsyncStore, at: When, timeout: float | None) ->
     return revision
 
 
-async def _revision_at(client: AsyncStore, time: datetime, timeout: float | None) -> int:
+async def _revision_at(client: AsyncStore, about: str, parameters: Parameters, timeout: float | None) -> int:
     try:
-        found = await client.sql("SELECT revision_at(?)", [time], timeout=timeout)
+        found = await client.sql(about + "SELECT revision_at($at)", parameters, timeout=timeout)
     except SqlError as error:
         if error.reason == "retention":
             raise refusal(error.message) from error

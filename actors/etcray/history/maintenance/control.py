@@ -130,7 +130,10 @@ class ControlCache:
             self.spec = with_logged(self.spec, records.settings_version, records.settings)
         history = stored_history(self.spec)
         self._store.retention = Retention(
-            history.retention_seconds, history.retention_revisions, history.retention_bytes
+            history.retention_seconds,
+            history.retention_revisions,
+            history.retention_bytes,
+            history.retention_prefixes,
         )
         known = {one.identity for one in (*records.erasures, *self._store.manifest.erasures)}
         earlier = [one for one in _erasures_in(self.spec) if one.identity not in known]

@@ -104,7 +104,9 @@ class Syncing:
                 extent_in(store), newest, manifest.is_erasing, prunings, size, self._receipts.all
             )
         elif isinstance(request, ListParts):
-            response = make_offer(store)
+            response = offer = make_offer(store)
+            if offer.horizons and not request.knows_horizons:
+                return b""
         elif isinstance(request, ReadPart):
             response = read_piece(store, request.part, request.offset)
         else:

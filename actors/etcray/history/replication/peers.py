@@ -49,6 +49,9 @@ class Description(msgspec.Struct, frozen=True):
 class ListParts(msgspec.Struct, frozen=True, tag=True):
     """Answered by an `Offer`."""
 
+    knows_horizons: bool = False
+    """A copy of 0.3 does not. It would take the parts for complete, so it gets no offer that has horizons."""
+
 
 class ReadPart(msgspec.Struct, frozen=True, tag=True):
     """Answered as by `receiving.read_piece`."""
@@ -93,7 +96,7 @@ class Peers:
         return self._call(name, Describe(revision), Description)
 
     def list_parts(self, name: str) -> Offer:
-        return self._call(name, ListParts(), Offer)
+        return self._call(name, ListParts(knows_horizons=True), Offer)
 
     def read_part(self, name: str, part: Part, offset: int) -> bytes | None:
         piece: bytes | None = self._call(name, ReadPart(part, offset), object)  # type: ignore[assignment]

@@ -18,6 +18,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as compute
 
+from etcray_storage.history.horizons import everywhere, horizons_of
 from etcray_storage.history.merge import spans
 from etcray_storage.history.rows import LOST_DELETION_SUB, Gap
 from etcray_storage.kubernetes import MAGIC, object_json
@@ -125,7 +126,8 @@ class Search:
         self._count = int(resume[1])
         self._before = min(int(resume[2]), sources.run.position + 1), bytes.fromhex(resume[3])
         """Everything from this revision and key on has been passed."""
-        self._begins = max((gap.last + 1 for gap, _, _ in gaps if gap.first <= 2), default=0)
+        begins = max((gap.last + 1 for gap, _, _ in gaps if gap.first <= 2), default=0)
+        self._begins = sources.run.horizons if sources.run.dropped else everywhere(begins)
         self._doubts = list(filter(self._concerns, self._all_doubts(gaps)))
         self._hidden: Counter[str] = Counter()
         self._shown: list[Row] = []
@@ -183,7 +185,8 @@ class Search:
         timeline = self._sources.run.timeline
         for gap, first_ms, end_ms in gaps:
             if gap.first <= 2:
-                note = f"the history begins at revision {gap.last + 1}: earlier changes are missing"
+                whose = f" of {keys}" if (keys := self._sources.run.dropped) else ""
+                note = f"the history{whose} begins at revision {gap.last + 1}: earlier changes are missing"
             else:
                 note = f"revisions {gap.first} to {gap.last} are missing, except each key's last change"
             yield _Doubt("gap", gap.first, gap.last + 1, first_ms, end_ms, note)
@@ -300,7 +303,8 @@ class Search:
             is_own = compute.and_(compute.starts_with(rows["key"], OWN_PREFIX), compute.equal(found, SHOWN))
             found = compute.if_else(is_own, "etcray", found)
         is_initial = compute.and_(
-            compute.less(rows["main"], self._begins), compute.not_equal(found, REJECTED)
+            compute.less(rows["main"], horizons_of(self._begins, rows["key"])),
+            compute.not_equal(found, REJECTED),
         )
         if "initial" not in self._show:
             found = compute.if_else(is_initial, "initial", found)

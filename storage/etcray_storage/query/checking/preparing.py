@@ -14,6 +14,7 @@ from etcray_storage.query.engine import Parser, QueryEngine, QueryParameters
 from etcray_storage.query.messages import Query
 from etcray_storage.query.syntax.pivots import PIVOT_VALUES_MAX, value_queries
 from etcray_storage.query.syntax.references import (
+    Node,
     Reference,
     TimeUse,
     columns_read,
@@ -55,6 +56,8 @@ class Prepared(NamedTuple):
     time_use: TimeUse
     may_read_values: bool
     dialect: Dialect
+    tree: Node
+    """The syntax tree; empty if the statement reads none of the history's rows."""
 
     def make_enums(self, engine: QueryEngine, parameters: QueryParameters) -> None:
         """Raises RefusedError, and what a query raises."""
@@ -104,7 +107,7 @@ def prepare(parser: Parser, query: Query, dialect: Dialect, describe: Describe) 
     only, times = None if enums else only, time_use(nodes, TIME_COLUMNS, readers, rest)
     has_values = may_read_values(of_rows, columns_read(nodes))
     return Prepared(
-        prefix + rest, allowed, tables, definitions, enums, readers, only, times, has_values, dialect
+        prefix + rest, allowed, tables, definitions, enums, readers, only, times, has_values, dialect, nodes
     )
 
 

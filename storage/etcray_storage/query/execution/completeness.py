@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from etcray_storage.history.rows import Gap, merged
 from etcray_storage.lineage import ALL_REVISIONS, NO_TIME_MS
 from etcray_storage.query.engine import Parser
+from etcray_storage.query.execution.wording import only_of
 from etcray_storage.query.messages import Run
 from etcray_storage.query.syntax.references import (
     Reference,
@@ -104,30 +105,30 @@ class Completeness:
     # --- gaps -------------------------------------------------------------------------------------
 
     def _of_gaps(self, gap_times: Sequence[GapTime]) -> list[str]:
-        """The gap that retention made is reported only if the query has bounds that reach into it."""
         run = self._run
-        expected = [gap for gap in run.gaps if gap.first == 1 and run.forgets]
-        imports = [one for one in run.imports if not any(one.last <= gap.last for gap in expected)]
         found: list[Gap] = []
         for one in self._of_changes:
-            known = (gap for gap in (*run.gaps, *imports) if one.reference.has_bounds or gap not in expected)
+            known = (*run.gaps, *run.imports)
             found += self._affecting(one, merged(gap for gap in known if _reaches(one, gap, gap_times)))
         if not (gaps := merged(found)):
             return []
         listed = ", ".join(f"{gap.first} to {gap.last}" for gap in gaps[:GAPS_LISTED_MAX])
         more = f" and {len(gaps) - GAPS_LISTED_MAX} more gaps" if len(gaps) > GAPS_LISTED_MAX else ""
-        return [f"the history lacks revisions {listed}{more}: see the table gaps"]
+        keys = only_of(run) if gaps[0].first == 1 else ""
+        return [f"the history lacks revisions {listed}{more}: see the table gaps{keys}"]
 
     def _affecting(self, asked: TableUse, gaps: list[Gap]) -> list[Gap]:
         """Leave out the gaps in which the selected keys lost no change.
 
         A gap at the start of the history does not matter if the history has the creation of every selected
-        key. A later gap does not matter to a query for one key whose versions are consecutive across it."""
+        key. Under retention that holds only for one key, because others may have been dropped whole. A later
+        gap does not matter to a query for one key whose versions are consecutive across it."""
         reference = asked.reference
         source = self._source(reference, lambda columns: columns <= _KEY_COLUMNS, needs_condition=True)
         if source is None or not gaps:
             return gaps
         is_start = gaps[0].first <= 2 and not reference.has_bounds
+        is_start = is_start and (reference.has_one_key or not self._run.forgets)
         if is_start and self._ask(_FROM_CREATION.format(source=source)) == (True,):
             gaps = gaps[1:]
         closed = [gap for gap in gaps if gap.first > 2 and gap.last < self._run.position][-GAPS_LISTED_MAX:]
@@ -224,7 +225,7 @@ def _is_affected(asked: TableUse, late: Late, time_use: TimeUse) -> bool:
         return False
     if late.before_ms < asked.earliest_ms or asked.latest_ms <= late.after_ms:
         return False
-    if table == "lifetimes":  # it shows NULL for such a time
+    if table in ("lifetimes", "locks"):  # they show NULL for such a time
         return bool(time_use & (TimeUse.BOUNDED | TimeUse.COMPUTED))
     is_enclosed = asked.is_exact and asked.earliest_ms <= late.after_ms and late.before_ms < asked.latest_ms
     return not is_enclosed or bool(time_use & (TimeUse.SHOWN | TimeUse.COMPUTED))

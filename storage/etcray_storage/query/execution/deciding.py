@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
 import pyarrow as pa
 
-from etcray_storage.history import erasures
+from etcray_storage.history import erasures, horizons
+from etcray_storage.history.rows import Gap, merged
 from etcray_storage.lineage import UnknownTime
 from etcray_storage.query.checking.preparing import Prepared
 from etcray_storage.query.execution import wording
 from etcray_storage.query.execution.narrowing import Narrowed
 from etcray_storage.query.execution.raft_log import macro
 from etcray_storage.query.messages import Query, Run
-from etcray_storage.query.views.schema import LAST_TIME_MS, OF_TIMES, Deletions
+from etcray_storage.query.syntax.key_ranges import ALL_KEYS, intersection, key_ranges
+from etcray_storage.query.views.schema import LAST_TIME_MS, OF_REVISIONS, OF_STATES, OF_TIMES, Deletions
 from etcray_storage.revisions.timeline import CLOCK_SKEW_MS
 
 
@@ -29,6 +32,30 @@ class Scope(NamedTuple):
     deletions: Deletions | None = None
     limited_first: int = 0
     """See `TableUse`."""
+
+
+def with_horizons(run: Run, prepared: Prepared) -> Run:
+    """The run as this statement sees it: what retention has dropped from any of the keys that it reads is a
+    gap. Current keys need no dropped rows, so they count only if it reads no others. A statement that reads
+    no keys at all, such as a query of `gaps` alone, is about all keys."""
+    if not run.horizons:
+        return run
+    ranges = partial(key_ranges, prepared.tree, parameters=run.query.parameters)
+    tables, asked = OF_REVISIONS | OF_STATES, None
+    if not prepared.enums:  # a PIVOT has queries outside the tree
+        asked = ranges(tables - {"kv", "leases"}) if run.position >= horizons.latest(run.horizons) else None
+        asked = ranges(tables) if asked is None else asked
+    keys = ALL_KEYS if asked is None else asked
+    if run.query.readable is not None:
+        keys = intersection(keys, run.query.readable)
+    begins = max((gap.last + 1 for gap in run.unknown if gap.first <= 2), default=0)
+    known = horizons.combined(max, run.horizons, horizons.everywhere(begins))
+    if not (later := tuple(one for one in horizons.within(known, keys) if one.revision > begins)):
+        return run
+    gaps = merged([Gap(1, horizons.latest(later) - 1), *run.gaps])
+    return msgspec.structs.replace(
+        run, gaps=gaps, horizons=known, dropped=horizons.named(later), forgets=True
+    )
 
 
 def unknown_times(run: Run, prepared: Prepared, now_ms: int) -> list[UnknownTime]:

@@ -195,5 +195,6 @@ def _parts_around_gaps(run: Run) -> list[str]:
     ends = [last for _, last in run.part_ranges]
     needed: set[int] = set()
     for gap in run.unknown:
-        needed.update(range(bisect_left(ends, gap.first - 1), bisect_left(ends, gap.last + 1) + 2))
+        first = gap.last if gap.first <= 2 else gap.first - 1  # a gap at the start has no time of beginning
+        needed.update(range(bisect_left(ends, first), bisect_left(ends, gap.last + 1) + 2))
     return [path for place, path in enumerate(run.parts) if place in needed]

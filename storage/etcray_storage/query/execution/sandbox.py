@@ -101,6 +101,9 @@ class Sandbox:
             prepared = prepare(
                 self._parser, query, dialect, partial(self._columns, instances, run, relations)
             )
+            run = deciding.with_horizons(run, prepared)
+            if run.dropped and prepared.references and run.position <= run.gaps[0].last:
+                return failure(UNAVAILABLE, wording.dropped(run.position))
             ranges = ranges_of(prepared.allowed.log_calls, query.parameters)
             if not run.knows_sides and prepared.allowed.names & OF_MEMBERS:
                 return failure(UNAVAILABLE, wording.NO_MEMBER)

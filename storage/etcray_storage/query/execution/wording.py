@@ -21,6 +21,13 @@ def dropped(revision: int) -> str:
     return f"revision {revision} was dropped by retention before the query began: retry"
 
 
+def only_of(run: Run) -> str:
+    """The end of a sentence about a gap that only some keys have."""
+    if not run.dropped:
+        return ""
+    return f". Retention has dropped old revisions of {run.dropped}; a query that selects other keys has more"
+
+
 def explained(error: QueryFailedError, run: Run, dialect: Dialect, *, is_cancelled: bool) -> tuple[str, str]:
     """The answer's error code and message."""
     message, query = str(error), run.query
@@ -44,5 +51,5 @@ def explained(error: QueryFailedError, run: Run, dialect: Dialect, *, is_cancell
     if run.query.withheld and WITHHELD_MARK in message:
         return REFUSED, run.query.withheld
     if RETENTION_MARK in message:
-        return RETENTION, refusal_in(message)
+        return RETENTION, refusal_in(message) + (only_of(run) if "revisions 1 to" in message else "")
     return INVALID, dialect.explained(message)

@@ -41,6 +41,8 @@ _VARYING: Final = (
     "age", "stats",
 )  # fmt: skip
 """The beginnings of the names of functions that may give another result in a second query."""
+_LIFE_TIMES: Final = {"lifetimes": ("created_at",), "locks": ("requested_at", "acquired_at", "ended_at")}
+"""A row of `locks` that ends after a gap is there, with NULL for what the gap hides."""
 _UNTIL: Final = {"kv_as_of": (0, "timestamp"), "change_log": (1, "until")}
 """The place and name of the argument after whose time a table function reads nothing."""
 
@@ -104,7 +106,7 @@ def references(tree: Node, tables: Set[str], parameters: QueryParameters) -> lis
     shadowed |= {node["cte_name"].lower() for node in nodes if "cte_name" in node}
     found = []
     for node in nodes:
-        if (name := _table_name(node)) not in tables:
+        if (name := table_name(node)) not in tables:
             continue
         select = selects.get(id(node))
         if (
@@ -124,7 +126,7 @@ def is_correlated(tree: Node, function: str, found: Sequence[Reference]) -> bool
     """Whether the rows of a table function are compared with those of an outer query. `found` are the
     statement's references."""
     subqueries = [node for node in nodes_in(tree) if "EXISTS" in node.get("subquery_type", "")]
-    return any(_table_name(node) == function for node in nodes_in(subqueries)) or any(
+    return any(table_name(node) == function for node in nodes_in(subqueries)) or any(
         node.get("class") == "COLUMN_REF" and not (column_of(node, one.select) or _is_field_of_change(node))
         for one in found
         if one.table == function and one.select
@@ -160,7 +162,7 @@ def columns_read(tree: Node) -> set[str]:
     """The names of the columns in a statement, and `*` if it may read columns without naming them."""
     columns = columns_in(tree)
     for node in nodes_in(tree):
-        table = _table_name(node)
+        table = table_name(node)
         is_whole_row = bool(table) and (node["alias"].lower() or table) in columns
         is_unnamed = node.get("class") in ("STAR", "POSITIONAL_REFERENCE") or node.get("column_name_alias")
         if is_whole_row or is_unnamed:
@@ -174,7 +176,7 @@ def is_varying(node: Node, select: Node) -> bool:
     names = [name.lower() for name in node.get("column_names", [node.get("function_name", "")])]
     return (
         node.get("class") in ("SUBQUERY", "STAR", "POSITIONAL_REFERENCE")
-        or ("column_names" in node and names == [table["alias"].lower() or _table_name(table)])
+        or ("column_names" in node and names == [table["alias"].lower() or table_name(table)])
         or names[-1].startswith(_VARYING)
     )
 
@@ -196,7 +198,7 @@ def column_of(node: Node, select: Node) -> str:
     """The name of a column of the SELECT's own table; empty for any other expression."""
     *qualifier, name = (part.lower() for part in node.get("column_names", [""]))
     table = select["from_table"]
-    return str(name) if qualifier in ([], [table["alias"].lower() or _table_name(table)]) else ""
+    return str(name) if qualifier in ([], [table["alias"].lower() or table_name(table)]) else ""
 
 
 def parameter_value(node: Node, parameters: QueryParameters) -> Any:
@@ -222,7 +224,7 @@ def _number(text: str) -> int | None:
     return int(text) if text.isdecimal() and len(text) <= len(str(ALL_REVISIONS)) else None
 
 
-def _table_name(node: Node) -> str:
+def table_name(node: Node) -> str:
     if node.get("type") == "TABLE_FUNCTION":
         return str(node["function"]["function_name"]).lower()
     return str(node["table_name"]).lower() if node.get("type") == "BASE_TABLE" else ""
@@ -238,17 +240,17 @@ def _bounded(reference: Reference, parameters: QueryParameters) -> Reference:
         reference = reference._replace(until=tuple(filter(_is_constant, found)))
     if reference.table in ("prefixes", "changes", "change_log"):  # such a column is an outer query's
         return reference
-    if reference.table == "lifetimes":  # a life that began after a time has no earlier changes
-        bounds = _comparisons(select["where_clause"])
+    if reference.table in _LIFE_TIMES:  # a life that began after a time has no earlier changes
+        bounds = comparisons(select["where_clause"])
         later = [
             right
             for left, sign, right in bounds
-            if sign[0] != "<" and column_of(left, select) == "created_at"
+            if sign[0] != "<" and column_of(left, select) in _LIFE_TIMES[reference.table]
         ]
         return reference._replace(earliest=tuple(filter(_is_constant, later)))
     if reference.table == "history_of":
         reference = reference._replace(has_one_key=True)
-    for left, operator, right in _comparisons(select["where_clause"]):
+    for left, operator, right in comparisons(select["where_clause"]):
         column, is_lower, is_upper = column_of(left, select), operator[0] != "<", operator[0] != ">"
         is_strict = operator in ("<", ">")
         if column == "mod_revision" and (number := integer_of(right, parameters)) is not None:
@@ -278,7 +280,7 @@ def _conjuncts(condition: Node | None) -> Iterator[Node]:
             yield node
 
 
-def _comparisons(condition: Node | None) -> Iterator[tuple[Node, str, Node]]:
+def comparisons(condition: Node | None) -> Iterator[tuple[Node, str, Node]]:
     """The comparisons that every selected row satisfies. A binary one is also yielded with its sides
     swapped."""
     for node in _conjuncts(condition):

@@ -130,6 +130,7 @@ class WorkerProcess:
             limits.threads, self._spill, spill_bytes,
             snapshot.timeline(time.time_ns() // 1_000_000) if may_use_times(query.sql) else Timeline(),
             [part.rows for part in snapshot.sealed], [part.time_ms_max for part in snapshot.sealed],
+            snapshot.horizons,
         )  # fmt: skip
         try:
             with self._write_lock:
