@@ -27,7 +27,7 @@ fsynced and renamed. 2. A new tail is created, holding the position. 3. The mani
 tail is removed. Unlisted files are removed at the next start. `base` restarts the store after a gap. Arrow
 writes all files, and `merge` reads several parts at once in bounded memory. `rows` has the columns. `imports`
 finds the revisions that a migration wrote, whose states its source never had. `digests` summarizes Kubernetes
-objects. `growth` predicts the size.
+objects. `growth` predicts the size, and `space` estimates each prefix's share of it.
 
 Between copies of the history, `copying` decides and `receiving` moves parts; `removal` deletes a copy. Full
 parts are not merged, so a query about one key reads each of them. A damaged part and all later ones are

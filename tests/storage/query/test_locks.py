@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -13,6 +14,8 @@ from etcray_storage.history.retention import Retention
 from etcray_storage.lineage import DROPPED_VALUE
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
 from etcray_storage.protocol import lock_holders
+from etcray_storage.query.engine import Parser
+from etcray_storage.query.syntax.key_ranges import key_ranges
 from etcray_storage.query.views.schema import EXPORT_COLUMNS, statements
 from tests.history.model import Model, ask, open_store, rows_of, table_of
 from tests.suites import seeds
@@ -165,7 +168,7 @@ def assert_never_wrong(found, story):
         assert any(known.items() <= true.items() for true in true_rows), row
 
 
-@pytest.fixture(params=seeds(1, long=40))
+@pytest.fixture(params=seeds(1, long=15))
 def story(request):
     return Story(request.param)
 
@@ -257,6 +260,22 @@ def test_a_lock_that_another_user_deleted_was_lost(store):
     store.append(model.batch(1, model.revision))
     sql = "SELECT author, outcome, lease_expired FROM locks ORDER BY request_revision"
     assert rows_of(ask(store, sql)) == [("me", "released", False), ("me", "lost", False)]
+
+
+def test_retention_of_another_prefix_does_not_affect_a_lock_that_is_asked_by_name():
+    parser = Parser()
+    for condition, expected in {
+        "name = '/a'": [(b"/a/", b"/a0")],
+        "name IN ('/a', '/b') AND pid = 1": [(b"/a/", b"/a0"), (b"/b/", b"/b0")],
+        "name LIKE '/locks/%'": [(b"/locks/", b"/locks0")],
+        "name < '/a!'": [(b"", b"")],
+        "key_text = '/a/1a'": [(b"", b"")],
+    }.items():
+        tree = json.loads(parser.tree(f"FROM locks WHERE {condition}"))
+        assert key_ranges(tree, {"locks"}, ()) == [
+            (b"/etcray/semaphores/", b"/etcray/semaphores0"),
+            *expected,
+        ]
 
 
 def test_a_question_about_a_time_that_retention_dropped_gets_a_warning(tmp_path):

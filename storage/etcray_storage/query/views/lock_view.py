@@ -63,11 +63,10 @@ _PUTS: Final = f"""SELECT key, main, create_revision, version, lease, role, stor
     WHERE role <> 'lock' OR own_name_length IS NOT NULL AND (
         {_NAMES_HOLDER} OR coalesce(octet_length(value), 0) = 0 AND key[:8] <> '/etcray/'::BLOB)"""
 
-_PREFIX_END: Final = "prefix[:-2] || '0'::BLOB"
-
-_KEYS_BELOW: Final = f"""SELECT prefix, key FROM (SELECT DISTINCT key FROM store.rows)
-    JOIN (SELECT DISTINCT prefix, {_PREFIX_END} AS prefix_end FROM puts)
-        ON key >= prefix AND key < prefix_end"""
+# A join by ranges of keys would take time in proportion to the product of keys and locks.
+_KEYS_BELOW: Final = """FROM (SELECT key[:size] AS prefix, key FROM (SELECT DISTINCT key FROM store.rows),
+        (SELECT DISTINCT octet_length(prefix) AS size FROM puts) WHERE size <= octet_length(key))
+    SEMI JOIN puts USING (prefix)"""
 
 # A life whose deletion fell into a gap has ended before the key's next life.
 _LIVES: Final = f"""SELECT *, coalesce(delete_revision,
@@ -195,4 +194,4 @@ def _is_within(ranges: Sequence[tuple[bytes, bytes]]) -> str:
     """Whether all keys below `prefix` lie in one of the ranges."""
     listed = ", ".join(f"[{_blob(start)}, {_blob(end)}]" for start, end in ranges)
     return f"""len(list_filter([{listed}]::BLOB[][],
-        lambda one: one[1] <= prefix AND ({_PREFIX_END} <= one[2] OR one[2] = ''::BLOB))) > 0"""
+        lambda one: one[1] <= prefix AND (prefix[:-2] || '0'::BLOB <= one[2] OR one[2] = ''::BLOB))) > 0"""
