@@ -311,6 +311,7 @@ def test_large_batches_wait_their_turn_and_small_ones_pass(tmp_path):
 @pytest.mark.slow
 def test_a_leader_whose_log_hangs_gives_way_reports_it_and_catches_up(tmp_path, monkeypatch):
     with LocalCluster(tmp_path, timing=STEADY) as cluster, ThreadPoolExecutor(1) as pool:
+        cluster.expect_elections()
         cluster.open_session(SESSION)
         sick, recovered = cluster.leader(), threading.Event()
         log = sick._require_open().storage.log
