@@ -116,19 +116,13 @@ OF_TIMES: Final = frozenset({"kv_as_of", "changes", "revision_at"})
 """Functions that take a time, and so need `GapTime`."""
 
 TIME_COLUMNS: Final = frozenset(
-    {
-        "committed_at",
-        "created_at",
-        "deleted_at",
-        "duration",
-        "requested_at",
-        "acquired_at",
-        "ended_at",
-        "wait",
-    }
+    {"committed_at", "created_at", "deleted_at", "duration"}
+    | {"requested_at", "acquired_at", "ended_at", "wait"}
 )
 """The columns that come from the times of revisions."""
 
+_WITHOUT_VALUES: Final = frozenset({"change_log", "revision_at", "lifetimes", "locks", "leases"})
+"""No join or sort of these has values."""
 _OF_VALUES: Final = re.compile(r"(previous_|old_|new_)?value(_text|_json)?")
 
 OF_MEMBERS: Final = frozenset({"leases", "members"})
@@ -211,13 +205,7 @@ def may_use_times(sql: str) -> bool:
 
 def may_read_values(tables: Set[str], columns: Set[str]) -> bool:
     """Whether a statement with these names of tables and columns may read values. `*` is any column."""
-    if not tables & (OF_REVISIONS | OF_STATES) - {
-        "change_log",
-        "revision_at",
-        "lifetimes",
-        "locks",
-        "leases",
-    }:
+    if not tables & (OF_REVISIONS | OF_STATES) - _WITHOUT_VALUES:
         return False
     return "kubernetes_history" in tables or "*" in columns or any(map(_OF_VALUES.fullmatch, columns))
 
@@ -289,11 +277,7 @@ def statements(
         "requests": _requests(request_files),
     }
     if "kubernetes_history" in names:
-        if has_pairs:
-            listed = objects(with_values, "(FROM store.all_rows SEMI JOIN store.pairs USING (key))")
-            of_objects = f"{pairs} JOIN ({listed}) USING (key, key_text)"
-        else:
-            of_objects = _pairs(objects(with_values))
+        of_objects = _pairs_of_objects(with_values, has_pairs)
         made["kubernetes_history"] = kubernetes_history(
             f"SELECT {_PREVIOUS_COLUMNS}, kind, namespace FROM {with_both(of_objects)}"
         )
@@ -503,6 +487,13 @@ _LISTED_PAIRS: Final = """(FROM store.all_rows SEMI JOIN store.pairs USING (key,
                FROM store.all_rows
                SEMI JOIN (SELECT key, before_main AS main FROM store.pairs) USING (key, main))
         USING (key, before_main)"""
+
+
+def _pairs_of_objects(with_values: WithValues, has_pairs: bool) -> str:
+    if not has_pairs:
+        return _pairs(objects(with_values))
+    listed = objects(with_values, "(FROM store.all_rows SEMI JOIN store.pairs USING (key))")
+    return f"{_LISTED_PAIRS} JOIN ({listed}) USING (key, key_text)"
 
 
 def _rows_of_keys_with(deletions: Deletions | None) -> str:
