@@ -63,14 +63,14 @@ def accepted_after_advice(row: Option, text: str, steps: int = 0) -> Iterator[st
     if not (refusal := refusal_of(row, text)):
         yield text
     assert steps <= STEPS_MAX, (text, refusal)
+    value = {"PREFIX=SIZE": "=1M", "PREFIX=AGE": "=1d"}.get(row.type.metavar, "")
     for example in examples(refusal):
-        size = "=1M" if row.type.metavar == "PREFIX=SIZE" and "=" not in example else ""
-        whole = f"/a/={example}" if size and "not a size" in refusal else example + size
+        size = "" if "=" in example else value
+        whole = f"/a/={example}" if size and re.search("not a (size|duration)", refusal) else example + size
         assert not refusal_of(row, whole), refusal
     for advised in re.findall(r"(?:write|, or) '(.*?)'", refusal):
-        size = "=1M" if row.type.metavar == "PREFIX=SIZE" else ""
         assert advised, (text, refusal)
-        assert not refusal_of(row, advised + size), (text, refusal)
+        assert not refusal_of(row, advised + value), (text, refusal)
     for corrected in corrections(text, refusal):
         yield from accepted_after_advice(row, corrected, steps + 1)
 

@@ -36,6 +36,7 @@ BY_METAVAR = {
     "FIRST-LAST": ("2380-2389",),
     "NAME=VALUE": ("append_bytes=9",),
     "PREFIX=SIZE": ("/a/=1M",),
+    "PREFIX=AGE": ("/a/=1d", "/a/b/=forever"),
 }
 BY_NAME = {
     "auto-compaction-retention": ("0", "5000", "90m"),

@@ -29,7 +29,7 @@ from tests.cli.parsing import parse
 from tests.config.test_configuration import options
 
 SAMPLES = {"DURATION": "90s", "FIRST-LAST": "2380-2389", "NAME=VALUE": "append_bytes=9"}
-SAMPLES["PREFIX=SIZE"] = "/a/=1M"
+SAMPLES |= {"PREFIX=SIZE": "/a/=1M", "PREFIX=AGE": "/a/=1d"}
 SAMPLES |= {
     metavar: metavar[1:-1].split("|")[-1]
     for row in OPTIONS.values()

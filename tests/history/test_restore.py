@@ -275,11 +275,11 @@ def test_a_state_that_the_history_does_not_know_is_refused(tmp_path):
         base.finish()
         store.append(model.batch(7, 9))
         with serving_store(store) as port, Client(port.gateway.address, timeout=30) as kv:
-            assert known_revision(kv, 3, None) == 3
-            assert known_revision(kv, datetime.fromtimestamp(8.5, UTC), None) == 8
+            assert known_revision(kv, ("true", {}), 3, None) == 3
+            assert known_revision(kv, ("true", {}), datetime.fromtimestamp(8.5, UTC), None) == 8
             for at in (5, datetime.fromtimestamp(5, UTC), 10, timedelta(hours=-1)):
                 with pytest.raises(PreconditionError, match=r"4 to 6 are missing|in the future"):
-                    known_revision(kv, at, None)
+                    known_revision(kv, ("true", {}), at, None)
 
 
 def test_a_restore_needs_the_values_and_the_permissions(tmp_path):

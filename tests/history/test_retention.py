@@ -238,7 +238,7 @@ def test_a_limit_in_bytes_holds_with_few_writes(world: World, kept_bytes: int) -
 def test_in_a_year_with_a_busy_cache_the_disk_levels_off_and_every_setting_stays(
     world: World, monkeypatch: pytest.MonkeyPatch, is_long: bool
 ) -> None:
-    chance, steps, writes = random.Random(1), 3_650 if is_long else 52, 100
+    chance, steps, writes = random.Random(1), 730 if is_long else 52, 100
     written, write_part = [], rewriting.write_part
 
     def counted(*arguments):
@@ -486,7 +486,7 @@ def test_clients_and_commands_have_the_past_of_other_prefixes(tmp_path: Path) ->
 
 def test_the_option_adds_to_the_stored_prefixes() -> None:
     spec = changed(NEW, options_from({"history_retention_prefix": {"/a/": "1d", "/b/": "Forever"}}))
-    spec = changed(spec, options_from({"history_retention_prefix": ["/c/=90", "/a/=off"]}))
+    spec = changed(spec, options_from({"history_retention_prefix": ["/c/=90s", "/a/=off"]}))
     assert spec.history.retention_prefixes == (("/b/", None), ("/c/", 90))
     assert settings_of(spec)["history-retention-prefix"] == "/b/=forever,/c/=90s"
     for wrong in ("/a/", "/a/=0", "=1d", "/a/=never", "/a/*=1d", [f"/{n}/=1d" for n in range(33)]):

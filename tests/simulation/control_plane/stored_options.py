@@ -41,6 +41,7 @@ _BY_NAME = {
     "auto-compaction-mode": "revision",
     "auto-compaction-retention": "2h",
     "history": "false",
+    "history-retention-prefix": "/a/=1d,/b/=forever",
     "follow": "127.0.0.1:4041",
     "follow-user": "reader",
     "follow-catch-up": "skip",

@@ -47,7 +47,7 @@ def test_an_export_can_be_repeated_but_replaces_nothing(export, tmp_path: Path, 
 
 
 def test_a_range_that_retention_dropped_is_reported(export, store: HistoryStore, tmp_path, capsys) -> None:
-    store.retention = Retention(revisions=10)
+    store.retention = Retention(revisions=14)
     store.forget()
     export(2, 3)
     assert not any((tmp_path / "out").glob("*.parquet"))

@@ -103,7 +103,7 @@ def test_forgetting_goes_step_by_step_and_none_takes_more_memory_than_the_first(
     printed = subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stdout
     steps, count, rows, part_mib, grown_mib, arrow_grown_mib = map(int, printed.split())
     assert steps > 2
-    assert (count, rows) == (2, 8_464)
+    assert (count, rows) == (14, 8_016)
     assert part_mib > 30
     assert arrow_grown_mib <= 1, "it holds what it keeps"
     assert grown_mib < part_mib // 2, "it holds what it keeps, outside Arrow"
