@@ -386,6 +386,7 @@ JOBS = {
     "history": "HistoryNotRecording",
     "history-replicas": "HistoryCopiesMissing",
     "history-retention-age history-retention-revisions history-retention-bytes": "RetentionFailing",
+    "history-retention-prefix": "RetentionFailing",
     "history-redact": "ErasurePending",
     "audit": "AuditLogFailing",
     "follow": "FollowBehind",
