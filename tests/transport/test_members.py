@@ -156,6 +156,7 @@ def test_a_leader_steps_down_while_large_batches_wait_their_turn(tmp_path, seed)
     batches = [put_batch(1, n, {b"key": bytes(rng.randint(600_000, 900_000))}) for n in range(1, 3 + seed)]
     with StreamCluster(tmp_path, spec=make_spec(tmp_path, 3, PATIENT)) as cluster:
         cluster.open_session(1)
+        cluster.expect_elections()
         deposed = cluster.leader()
         opened = deposed._require_open()
 
