@@ -65,6 +65,18 @@ def test_a_dictionary_around_the_shared_receipts_can_be_cleared(kv, prefix):
     assert entries.snapshot() == {}
 
 
+def test_a_receipt_that_another_client_wrote_does_not_pass_for_a_success(kv):
+    entries = kv.dict("/a/")
+    kv._objects.receipts.lease = (0, 0.0)  # an older lease might be replaced between the writes
+    entries["k"] = 1
+    for receipt in kv.get_prefix(SHARED_RECEIPTS):
+        kv.put(receipt.key, "9" * 16 + "+", lease=receipt.lease)
+    with pytest.raises(NotAnsweredError, match="another client has written"):
+        entries["k"] = 2
+    entries["k"] = 3
+    assert entries["k"] == 3
+
+
 def logged_in(context):
     context.has_login = True
     return context

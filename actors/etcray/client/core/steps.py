@@ -507,7 +507,10 @@ def _commit_once(
             parts.otherwise(Put(key, number + b"-", lease=lease))
         return calls.txn(when(Value(key) > number).then(Range(key)).otherwise(Nested(parts)).request())
 
-    answer, _ = yield from attempts(context, call_for)
+    answer, is_resent = yield from attempts(context, call_for)
+    if answer.succeeded and not is_resent:
+        context.receipts.lease = (0, 0.0)  # the next receipt gets another key
+        raise NotAnsweredError(Code.ABORTED, f"another client has written this request's receipt {key!r}")
     if answer.succeeded:
         (stored,) = as_range(answer.responses[0]).kvs
         return Applied(stored.value.endswith(b"+"), stored.mod_revision, None)
