@@ -67,10 +67,9 @@ def test_a_lease_stands_for_its_id(store: Client) -> None:
 def test_keep_alive_once_renews(store: Client) -> None:
     lease = store.lease(60)
     wait_for(lambda: lease.time_to_live().ttl < 59)
-    left = lease.time_to_live().ttl
+    began = time.monotonic()
     assert lease.keep_alive_once() == 60
-    while lease.time_to_live().ttl <= left:  # if somebody else's work has come between
-        assert lease.keep_alive_once() == 60
+    assert lease.time_to_live().ttl >= int(60 - (time.monotonic() - began))
     lease.revoke()
     with pytest.raises(LeaseLostError):
         lease.keep_alive_once()

@@ -37,7 +37,6 @@ HEAL_SECONDS_MAX: Final = 240.0
 """A machine that is busy with other things takes a minute to start three members again."""
 SNAPSHOT_LAG_ENTRIES: Final = 3 * ENTRIES_KEPT
 SNAPSHOT_SECONDS_MAX: Final = 25.0
-RESIZES_MAX: Final = 3
 SICK_SECONDS: Final = (0.5, 1.5, 3.0)
 """Both shorter and longer than a sick leader takes to step down."""
 THREADS: Final = ("applier", "raft-timer", "log-writer", "leases", "flusher")
@@ -373,13 +372,8 @@ class Faults:
                 await self._stand_still(member["process_id"], 2.0)
                 disturbed = f"; meanwhile paused {member['name']}"
         told = await change
-        for attempt in range(RESIZES_MAX):
-            try:
-                await self._cluster.change(do="resize", voters=self._cluster.nodes)
-                break
-            except SystemFailedError:
-                if attempt == RESIZES_MAX - 1:
-                    raise
+        await self._status()  # waits until the cluster has healed
+        await self._cluster.change(do="resize", voters=self._cluster.nodes)
         return told + disturbed
 
     async def _change(self, status: dict[str, Any]) -> str:

@@ -24,7 +24,6 @@ from tests.consistency.fault_files import FAULTS_VARIABLE, MISTAKE_VARIABLE
 ROOT: Final = Path(__file__).parents[2]
 STOP_SECONDS_MAX: Final = 60.0
 GONE_SECONDS_MAX: Final = 20.0
-STARTS_MAX: Final = 3
 
 
 class RunningCluster:
@@ -61,18 +60,7 @@ class RunningCluster:
         return [f"127.0.0.1:{self._port + number}" for number in range(self._gateways)]
 
     def start(self) -> None:
-        """Returns when it serves. Raises SystemFailedError. Ray gives up starting after a fixed time,
-        which a busy machine may exceed, so it gets several attempts."""
-        for attempt in range(STARTS_MAX):
-            try:
-                self._start()
-                return
-            except SystemFailedError:
-                self.end()
-                if attempt == STARTS_MAX - 1:
-                    raise
-
-    def _start(self) -> None:
+        """Returns when it serves. Raises SystemFailedError."""
         environment = {
             FAULTS_VARIABLE: str(self.faults),
             MISTAKE_VARIABLE: self._mistake,

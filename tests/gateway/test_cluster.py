@@ -134,19 +134,21 @@ def test_defragment_says_that_a_disk_has_no_room(gateway: ServingGateway) -> Non
 # --- beside etcd's recorded answers -------------------------------------------------------------
 
 
-def outcome(address: str, method: str, request: Any) -> tuple[Any, str]:
+def outcome(address: str, method: str, request: Any, attempts: int) -> tuple[Any, str]:
     """The status and text of a refusal; OK and the response, less what cannot be the same.
 
     etcd silently drops a change of members if it has not finished the one before, and its caller waits in
     vain, until its deadline or etcd's own: a put between them is answered when it has. Should there be no
-    answer all the same, the call is made again."""
+    answer all the same, the call is made again, up to `attempts` times."""
     no_answer = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
     answer: tuple[Any, str] = (grpc.StatusCode.DEADLINE_EXCEEDED, "")
     with grpc.insecure_channel(address) as channel:
         unary(channel, "/etcdserverpb.KV/Put")(rpc.PutRequest(key=b"a").SerializeToString(), timeout=30)
-        for _ in range(8):
+        for _ in range(attempts):
             try:
-                body = unary(channel, f"/etcdserverpb.{method}")(request.SerializeToString(), timeout=5)
+                body = unary(channel, f"/etcdserverpb.{method}")(
+                    request.SerializeToString(), timeout=40 / attempts
+                )
             except grpc.RpcError as error:
                 answer = (error.code(), error.details() or "")
             else:
@@ -202,13 +204,14 @@ def script(solo: int) -> list[tuple[str, Any]]:
     ]
 
 
-def outcomes(address: str) -> list[list[str]]:
-    answers = [outcome(address, method, request) for method, request in script(solo_id(address))]
+def outcomes(address: str, attempts: int = 1) -> list[list[str]]:
+    answers = [outcome(address, method, request, attempts) for method, request in script(solo_id(address))]
     return [[code.name, text] for code, text in answers]
 
 
 def test_answers_and_refusals_are_those_of_etcd(gateway: ServingGateway) -> None:
-    theirs, ours = answers_of_etcd("members", outcomes), outcomes(gateway.address)
+    theirs = answers_of_etcd("members", lambda address: outcomes(address, attempts=8))
+    ours = outcomes(gateway.address)
     for (method, request), their, our in zip(script(1), theirs, ours, strict=True):
         assert our[1] == their[1], f"{method} {request}"
         if "not enough started" not in our[1]:  # etcd sends that one as Unknown, by mistake

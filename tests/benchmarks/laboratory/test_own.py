@@ -81,10 +81,10 @@ def test_setup_workload_faults_and_measures_make_a_frame_and_a_file(gateway, tmp
     for seconds in (0.5, 3.0, 15.0):  # a busy machine may answer nothing in a short time
         done.clear()
         frame = run(experiment, **BRIEFLY | {"seconds": seconds})
+        assert list(frame.error) == ["", ""]
         if frame.latency_ms_p50.notna().all():
             break
 
-    assert list(frame.error) == ["", ""]
     assert list(frame.workload) == ["blocking", "concurrent"]
     assert (list(frame.keys_before), list(frame.keys_after)) == ([0, 0], [3, 3])
     assert done == ["start", "stop"] * 2

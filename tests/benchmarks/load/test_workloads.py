@@ -33,11 +33,12 @@ def short_load(endpoint: str, workload: str, **options: object) -> Load:
 
 def run_answered(load: Load, least: int = 1) -> tuple[LoadResult, int, list[Progress]]:
     """The result, how many edges of the measured time were told, and all reports. A disk that others keep
-    busy may stand still for all of a short load: with fewer operations it is run again, for ten seconds."""
+    busy may stand still for all of a short load: with fewer operations and no failure, it is run for ten
+    seconds."""
     edges: list[str] = []
     reports: list[Progress] = []
     result = run_load(load, lambda: edges.append("edge"), reports.append)
-    if min(result.operations, result.latency.count) >= least or load.seconds >= 10.0:
+    if min(result.operations, result.latency.count) >= least or result.failures or load.seconds >= 10.0:
         return result, len(edges), reports
     return run_answered(msgspec.structs.replace(load, seconds=10.0))
 
