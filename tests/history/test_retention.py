@@ -403,6 +403,23 @@ def test_a_restore_before_a_horizon_needs_an_older_backup_or_consent(world: Worl
         assert ask(new, "FROM kv_at(8)").error_code == "retention"
 
 
+def test_a_restore_to_a_time_does_not_take_an_earlier_backup_for_dropped_writes(
+    world: World, tmp_path: Path
+) -> None:
+    place = tmp_path / "backups"
+    world.write({b"/config/a": b""}, {b"/cache/a": b"0"}, {b"/config/b": b""})
+    back_up(world.store, place, world.now_ms)
+    world.write({b"/cache/a": b"1"}, pause_ms=HOUR_MS)
+    point = Point(time_ms=world.now_ms + 1)
+    world.write({b"/cache/a": b"2"}, pause_ms=HOUR_MS)
+    world.store.retention = BY_PREFIX
+    world.wait(2 * DAY_MS)
+    back_up(world.store, place, world.now_ms)
+    with pytest.raises(DataDirectoryError, match="'/cache/' had then"):
+        find(place, point, str)
+    assert "retention has dropped" in find(place, point, str, accept_data_loss=True).warnings[0]
+
+
 @pytest.mark.parametrize("position", [10, 50])
 def test_a_copy_that_continues_from_another_keeps_no_deleted_key(
     thinned: World, tmp_path: Path, position: int

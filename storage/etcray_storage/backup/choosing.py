@@ -290,14 +290,20 @@ def _find_point(
             else:
                 yield backup
 
-    revision, warnings = point.revision, list[str]()
+    revision, warnings, is_exact = point.revision, list[str](), True
     if point.time_ms is not None:
-        revision, warnings = _revision_at(directory, intact(reversed(backups)), point.time_ms, shown)
-    having = [one for one in backups if revision is not None and one.revision >= revision]
+        newest_first = intact(reversed(backups))
+        revision, warnings, is_exact = _revision_at(directory, newest_first, point.time_ms, shown)
+
+    def is_thinned(backup: Backup) -> bool:
+        return horizons.latest(backup.horizons) > (revision or 0)
 
     def rank(backup: Backup) -> tuple[bool, bool]:
-        return horizons.latest(backup.horizons) > (revision or 0), backup.time_ms < (point.time_ms or 0)
+        return is_thinned(backup), backup.time_ms < (point.time_ms or 0)
 
+    having = [one for one in backups if revision is not None and one.revision >= revision]
+    if not is_exact:  # a backup from before that time would hide that later revisions are missing
+        having = list(filter(is_thinned, having))
     for backup in intact(sorted(having, key=rank)):
         assert revision is not None, "no backup has it"
         if point.time_ms is None and (ancestor := backup.lineage.skipping(revision)):
@@ -382,10 +388,10 @@ def _end_ms(directory: Directory, backup: Backup) -> int:
 
 def _revision_at(
     directory: Directory, backups: Iterable[Backup], time_ms: int, shown: Callable[[int], str]
-) -> tuple[int | None, list[str]]:
-    """The revision at a time, and warnings; None if the backups end before it. `backups` are intact, and
-    newest first, because later revisions show which clock was wrong. Older ones are asked only for what
-    a newer one lacks.
+) -> tuple[int | None, list[str], bool]:
+    """The revision at a time, warnings, and whether retention has dropped no later revision of that time. The
+    revision is None if the backups end before it. `backups` are intact, and newest first, because later
+    revisions show which clock was wrong. Older ones are asked only for what a newer one lacks.
 
     Raises DataDirectoryError if a gap or a wrong clock hides the revision, and for a time before the first
     write: a mistyped year must not restore an empty cluster."""
@@ -411,14 +417,14 @@ def _revision_at(
             )
         else:
             unknown = (one for one in times.timeline.restores if one.after_ms < time_ms < one.before_ms)
-            return revision, [one.text for one in unknown]
+            return revision, [one.text for one in unknown], True
     if inexact > 1:
-        return inexact, []
+        return inexact, [], False
     if inexact:
         lacks = f"retention has dropped what was written until {shown(time_ms)}: ask for a later time"
     if lacks:
         raise DataDirectoryError(lacks)
-    return None, []
+    return None, [], True
 
 
 def _gap_at(backup: Backup, revision: int, *, by_time: bool) -> Gap | None:
