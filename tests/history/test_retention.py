@@ -311,6 +311,7 @@ ABOUT_THE_CACHE = (
     "NOT (key_text LIKE '/cache/%' AND version = 0)",
     "key = '\\x2Fcache/a'",
     "key_text COLLATE NOCASE = '/CACHE/A'",
+    "key_text BETWEEN '/CACHE/A' COLLATE NOCASE AND '/CACHE/Z'",
 )
 
 
@@ -349,6 +350,7 @@ def test_every_table_knows_which_keys_it_is_asked_for(thinned: World) -> None:
         "FROM history a JOIN history b USING (mod_revision) WHERE a.key = '/c'",
         "FROM history a ANTI JOIN history b ON a.value = b.value WHERE a.key = '/c'",
         "FROM history AS h(value, key) WHERE key = 'one'",
+        "FROM (SELECT '/CACHE/A' COLLATE NOCASE AS key_text) NATURAL JOIN history WHERE key_text < '/a'",
     ):
         assert warning_of(ask(store, sql)), sql
     assert warning_of(ask(store, f"FROM history WHERE mod_revision > {horizon}")) == ""

@@ -3,7 +3,8 @@
 
 Only conditions that are certain count: comparisons, IN, LIKE and `starts_with` of `key` or `key_text` with a
 constant, joined by AND, OR and NOT, in the WHERE of the SELECT that names the table; and the arguments that
-give a table function its keys. Any other use of a table may read all keys.
+give a table function its keys. Any other use of a table may read all keys. No condition counts in a statement
+with COLLATE, because a collation spreads to other operands and across joins.
 """
 
 from __future__ import annotations
@@ -47,6 +48,8 @@ def key_ranges(tree: Node, tables: Set[str], parameters: QueryParameters) -> lis
     nodes = list(nodes_in(tree))
     selects = (node for node in nodes if node.get("type") == "SELECT_NODE" and not node["sample"])
     filters = {id(table): one["where_clause"] for one in selects for table in _filtered(one["from_table"])}
+    if any(node.get("class") == "COLLATE" for node in nodes):
+        filters = {}
     readers = [_Reader(node, parameters) for node in nodes if table_name(node) in tables]
     if not readers:
         return None
