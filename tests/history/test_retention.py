@@ -365,6 +365,20 @@ def test_every_table_knows_which_keys_it_is_asked_for(thinned: World) -> None:
     assert {*settings, ("gap", None, 1)} <= set(rows_of(ask(store, log, "/")))
 
 
+@pytest.mark.parametrize("limits", [BY_PREFIX, Retention(DAY)])
+def test_a_query_warns_although_the_keys_that_are_left_begin_with_their_creation(
+    world: World, limits: Retention
+) -> None:
+    world.write({b"/cache/a": b"1", b"/cache/b": b""}, {b"/cache/a": None, b"/cache/b": None}, {b"z": b""})
+    world.store.retention = limits
+    world.wait(2 * DAY_MS)
+    world.write({b"/cache/a": b"2"})
+    for world.store.retention in (limits, Retention()):
+        for sql in ("FROM history_of('/cache/a')", "FROM history WHERE key_text LIKE '/cache/%'"):
+            answer = ask(world.store, sql)
+            assert (len(rows_of(answer)), "lacks revisions 1 to 3" in warning_of(answer)) == (1, True), sql
+
+
 def test_the_revisions_of_an_import_stay_a_gap(world: World) -> None:
     world.write({IMPORT_MARKER: b""}, {b"/config/a": b""}, {IMPORT_MARKER: None}, {b"other": b""})
     imports = world.store.status().imports

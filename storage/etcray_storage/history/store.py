@@ -84,7 +84,7 @@ class Snapshot:
         self.swept: Final = manifest.swept
         self.imports: Final = imported([*marks, *tail.marks])
         self.lineage: Final = Lineage(manifest.cluster_id, store.ancestors)
-        self.forgets: Final = store.retention != Retention()
+        self.forgets: Final = store.retention != Retention() or any(part.base for part in manifest.parts[:1])
         self.compactions: Final = [*manifest.compactions, *tail.compactions]
         self.erasures: Final = manifest.erasures
         self.is_erasing: Final = manifest.is_erasing

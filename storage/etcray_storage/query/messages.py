@@ -111,7 +111,7 @@ class Run(msgspec.Struct, frozen=True):
     sizes: list[int]
     memory_mib: int
     forgets: bool = False
-    """Whether retention is configured. If so, whole keys may be missing from the beginning."""
+    """Whether retention is configured or has dropped revisions. If so, whole lives of keys may be missing."""
     request_files: list[str] = []
     keeps_requests: bool = False
     knows_sides: bool = True

@@ -121,14 +121,13 @@ class Completeness:
         """Leave out the gaps in which the selected keys lost no change.
 
         A gap at the start of the history does not matter if the history has the creation of every selected
-        key. Under retention that holds only for one key, because others may have been dropped whole. A later
-        gap does not matter to a query for one key whose versions are consecutive across it."""
+        key, unless retention may have dropped whole lives of keys. A later gap does not matter to a query for
+        one key whose versions are consecutive across it."""
         reference = asked.reference
         source = self._source(reference, lambda columns: columns <= _KEY_COLUMNS, needs_condition=True)
         if source is None or not gaps:
             return gaps
-        is_start = gaps[0].first <= 2 and not reference.has_bounds
-        is_start = is_start and (reference.has_one_key or not self._run.forgets)
+        is_start = gaps[0].first <= 2 and not reference.has_bounds and not self._run.forgets
         if is_start and self._ask(_FROM_CREATION.format(source=source)) == (True,):
             gaps = gaps[1:]
         closed = [gap for gap in gaps if gap.first > 2 and gap.last < self._run.position][-GAPS_LISTED_MAX:]
