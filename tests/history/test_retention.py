@@ -17,6 +17,7 @@ from typer.testing import CliRunner
 from etcray.cli.main import app
 from etcray.client import HistoryGapError
 from etcray.client.errors import PreconditionError
+from etcray.client.generated import change_feed
 from etcray.config.option_table import options_from
 from etcray.config.settings import changed, settings_of
 from etcray.errors import OptionsError
@@ -515,6 +516,33 @@ def test_clients_and_commands_have_the_past_of_other_prefixes(tmp_path: Path) ->
 
         assert served.service.answer_peer(msgspec.msgpack.encode(ListParts())) == b"", "as 0.3 asks"
         assert served.service.answer_peer(msgspec.msgpack.encode(ListParts(knows_horizons=True)))
+
+
+def test_a_waiting_feed_fails_only_if_retention_drops_one_of_its_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(change_feed, "PACE_SECONDS", 0.0)
+
+    def write_and_drop(*keys: str) -> None:
+        for key in keys:
+            kv.put(key, "")
+        kv.sql("SELECT 1")
+        store.forget(retention=Retention(revisions=1))
+
+    with serving(tmp_path) as served:
+        kv = served.kv
+        kv.put("/quiet/a", "")
+        kv.sql("SELECT 1")
+        store, feed = served.service._opened.store, kv.changes("/quiet/")
+        assert feed.poll().key == b"/quiet/a"
+        write_and_drop("busy", "busy", "busy")
+        assert feed.poll(0.1 + change_feed.RETRY_SECONDS) is None
+        assert feed.revision >= 4
+        write_and_drop("busy", "busy", "/quiet/b")
+        assert feed.poll().key == b"/quiet/b"
+        write_and_drop("/quiet/b", "/quiet/b", "busy")
+        with pytest.raises(HistoryGapError):
+            feed.poll()
 
 
 def test_the_option_adds_to_the_stored_prefixes() -> None:

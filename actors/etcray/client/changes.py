@@ -116,6 +116,8 @@ class ChangeCursor:
         """Every change up to this revision has been taken."""
         self.is_caught_up = False
         """The last page reached the newest revision."""
+        self.is_overtaken = False
+        """The last page failed, because retention has passed the position since the feed was caught up."""
         self._next = (max(since + 1, _FIRST_CHANGE), b"")
         """The revision and key at which the next page begins."""
         self._ready: deque[Change] = deque()
@@ -166,6 +168,7 @@ class ChangeCursor:
         """Take the result of `query`, which saw the revisions up to `newest`. Raises HistoryGapError or
         FutureRevisionError."""
         first, through = self._next[0], min(self._last, newest)
+        self.is_overtaken = False
         if first > newest + 1:
             raise FutureRevisionError(
                 Code.OUT_OF_RANGE,
@@ -177,6 +180,7 @@ class ChangeCursor:
             if row[_OP] != "gap":
                 ordered.append(row)
             elif row[_REVISION] <= first:
+                self.is_overtaken = self.is_caught_up and row[_REVISION] == 1
                 raise _gap_error(first, row[_VERSION])
             else:
                 through = min(through, row[_REVISION] - 1)
@@ -199,6 +203,11 @@ class ChangeCursor:
         if count:
             self._relied_on = page[count - 1][_REVISION]
         self.is_caught_up = self._next[0] > newest
+        self._advance()
+
+    def skip(self, through: int) -> None:
+        """Go on after this revision, up to which the prefix is known to have no further change."""
+        self._next = (through + 1, b"")
         self._advance()
 
     def take(self) -> Change | None:

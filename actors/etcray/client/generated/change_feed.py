@@ -1,5 +1,5 @@
 # Made from aio/change_feed.py by .build/blocking_client.py: edit that, and run this.
-"""The blocking client's change feed. It queries the history, and uses a watch only to learn when to."""
+"""The blocking client's change feed. It queries the history, and uses a watch to learn when to."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from etcray.client.core.watching import WatchOptions
 from etcray.client.errors import (
     CompactedError,
     ExhaustedError,
+    HistoryGapError,
     SqlError,
     UnavailableError,
     WatchCancelledError,
@@ -28,6 +29,8 @@ worker."""
 RETRY_SECONDS: Final = 1.0
 IDLE_SECONDS: Final = 30.0
 """A feed without changes queries this often, so that retention does not overtake its position."""
+PROGRESS_REQUESTS_MAX: Final = 5
+"""A server ignores such a request while a watch catches up."""
 
 _TOO_LARGE: Final = ("too_many_rows", "out_of_memory", "timeout")
 _PASSING: Final = ("busy", "cancelled")
@@ -43,6 +46,8 @@ class Source(Protocol):
     def get_prefix(self, prefix: Data, **options: Unpack[FilterOptions]) -> RangeResult: ...
 
     def watch(self, key: Data, range_end: Data | None = None, **options: Unpack[WatchOptions]) -> Watch: ...
+
+    def request_progress(self) -> None: ...
 
 
 class Changes:
@@ -99,9 +104,7 @@ class Changes:
         """Wait for a change under the prefix. Returns whether it is time to query again."""
         until = min(deadline, self._queried_at + IDLE_SECONDS)
         try:
-            with self._client.watch(
-                self._cursor.prefix, prefix=True, start_revision=self.revision + 1
-            ) as watch:
+            with self._watch() as watch:
                 has_events = watch.next_batch(max(0.0, until - time.monotonic())) is not None
         except CompactedError:
             has_events = True
@@ -119,7 +122,31 @@ class Changes:
         self._has_answer = True
         if not cursor.move_to(result.lineage):
             return
-        cursor.add(result, result.arrow().nbytes, result.revision)
+        try:
+            cursor.add(result, result.arrow().nbytes, result.revision)
+        except HistoryGapError as gap:
+            if not (cursor.is_overtaken and self._is_unchanged(gap.last_revision)):
+                raise
+            cursor.skip(gap.last_revision)
+
+    def _is_unchanged(self, through: int) -> bool:
+        """Whether a watch shows that the prefix has no change from the position up to this revision. A short
+        retention overtakes a feed that waits, although it drops none of the feed's changes."""
+        try:
+            with self._watch() as watch:
+                for _ in range(PROGRESS_REQUESTS_MAX):
+                    self._client.request_progress()
+                    batch = watch.next_batch(RETRY_SECONDS)
+                    if batch is not None and batch.events:
+                        return batch.events[0].kv.mod_revision > through
+                    if batch is not None and batch.revision >= through:
+                        return True
+        except CompactedError:
+            pass
+        return False
+
+    def _watch(self) -> Watch:
+        return self._client.watch(self._cursor.prefix, prefix=True, start_revision=self.revision + 1)
 
     def __iter__(self) -> Self:
         return self
