@@ -11,7 +11,7 @@ import { follow } from "../shared/watches.js";
 import { listOf } from "./time/addresses.js";
 import { Changes } from "./time/changes.js";
 import { fixed, Moment, Writes } from "./time/moment.js";
-import { BARS, doubtOf, levelsAt, pointOf, readExtent } from "./time/past.js";
+import { BARS, knownAt, levelsAt, pointOf, readExtent } from "./time/past.js";
 import { showVersions } from "./time/versions.js";
 
 /** @import { Moved } from "../main.js" */
@@ -34,6 +34,7 @@ export function open(place, signal) {
   let zoomed = "";
   let leaving = new AbortController();
   let revision = 1;
+  let scope = "";
   let range = { since: "0", at: "1" };
 
   const at = () => revision;
@@ -43,7 +44,7 @@ export function open(place, signal) {
   const changes = new Changes(() => new URL(addressOf("time", { ...Object.fromEntries(address), ...range, ...(zoomed && { zoom: zoomed.split(",").map(fixed).join() }) }), location.href).href, signal);
   const doubt = element("p", { class: "notice warn", hidden: true });
   const writes = new Writes(choose);
-  const [now, past] = [levelsNow(signal), levelsAt(at, signal)];
+  const [now, past] = [levelsNow(signal), levelsAt(at, () => scope, signal)];
   const tree = new Tree(
     // Ask the members for the present: they can count keys without scanning them.
     (prefix, start, limit) => (at() === extent.last ? now : past)(prefix, start, limit),
@@ -104,7 +105,9 @@ export function open(place, signal) {
 
   /** The changes of a time are known also where its state is not. @param {string | null} name @param {string | null} moment @param {AbortSignal} until */
   async function showTree(name, moment, until) {
-    const { text, isKnown } = moment === null ? { text: "", isKnown: true } : await doubtOf(moment, extent, until);
+    const { text, scope: known } = moment === null ? { text: "", scope: "" } : await knownAt(moment, fromParameter(name ?? ""), extent, until);
+    const isKnown = known !== null;
+    scope = known ?? "";
     doubt.textContent = text;
     doubt.hidden = !text;
     tree.head.hidden = tree.element.hidden = !isKnown;

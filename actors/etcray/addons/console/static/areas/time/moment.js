@@ -160,7 +160,8 @@ export class Writes {
     fill(this.#bars, bars);
     this.#mark(marked.map((ms) => borderAt(extent, ms)), "in");
     const zone = Intl.DateTimeFormat().resolvedOptions().timeZone ?? "UTC";
-    fill(this.#span, time(new Date(extent.begins)), " to ", time(new Date(extent.ends)), `; times are in ${zone}`);
+    const missing = extent.first > 1 && `; writes before revision ${count(extent.first)} are incomplete`;
+    fill(this.#span, time(new Date(extent.begins)), " to ", time(new Date(extent.ends)), `; times are in ${zone}`, missing);
   }
 
   /** @param {number[]} borders @param {string} name */

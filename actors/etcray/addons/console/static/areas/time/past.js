@@ -1,7 +1,7 @@
 /**
  * The Time area's SQL queries.
  */
-import { endOfPrefix, toBytes, toText } from "../../shared/bytes.js";
+import { endOfPrefix, fromBytes, nameOf, toBytes, toText } from "../../shared/bytes.js";
 import { sql } from "../../shared/calls.js";
 import { CallError } from "../../shared/gateway.js";
 
@@ -10,10 +10,12 @@ import { CallError } from "../../shared/gateway.js";
 
 export const BARS = 150;
 const SLASH = 0x2f;
+/** The most prefixes of a name that `knownAt` tries. */
+const PREFIXES_MAX = 8;
 
 /**
  * @typedef {object} Extent
- * @property {number} first The oldest revision whose state is known.
+ * @property {number} first The oldest revision at which the state of all keys is known.
  * @property {number} last
  * @property {number} seen The newest revision. It is later than `last` if it changed only receipts.
  * @property {number} oldest The time of the oldest retained change, in milliseconds since 1970.
@@ -66,13 +68,51 @@ export async function pointOf(moment, extent, signal) {
   return { revision, ms: (await sql(query, [revision], { signal })).rows[0]?.[0] ?? extent.oldest };
 }
 
-/** What is wrong with the state at a revision or time: it is unknown, or has a warning. @param {string} moment @param {Extent} extent @param {AbortSignal} signal */
-export async function doubtOf(moment, extent, signal) {
-  const [query, parameter] = isRevision(moment)
-    ? ["SELECT 1 FROM kv_at(?) LIMIT 1", Math.min(Math.max(Number(moment), 1), extent.last)]
-    : ["SELECT revision_at(least(?::TIMESTAMPTZ, now()))", moment];
+/**
+ * A condition for the keys with a prefix, and its parameters. It is so plain that the server applies only the
+ * retention of these keys.
+ * @param {string} name What the parameters are named after. @param {Base64} prefix
+ */
+function keysUnder(name, prefix) {
+  const [start, end] = [{ [name]: { base64: prefix } }, endOfPrefix(prefix)];
+  return end === "AA=="
+    ? { condition: `key >= $${name}`, bounds: start }
+    : { condition: `key >= $${name} AND key < $${name}_end`, bounds: { ...start, [`${name}_end`]: { base64: end } } };
+}
+
+/**
+ * The keys whose state is known at a revision or time, and what to tell the user. Retention may differ by prefix,
+ * so `scope` is the shortest prefix of `name` that is known: empty for all keys, and null for none.
+ * @param {string} moment @param {Base64} name @param {Extent} extent @param {AbortSignal} signal
+ * @returns {Promise<{ text: string, scope: Base64 | null }>}
+ */
+export async function knownAt(moment, name, extent, signal) {
+  const whole = await doubtOf(moment, "", extent, signal);
+  if (whole.isKnown) {
+    return { text: whole.text, scope: "" };
+  }
+  const bytes = toBytes(name);
+  const ends = [...bytes.keys()].filter((at) => bytes[at] === SLASH).slice(0, PREFIXES_MAX);
+  for (const scope of new Set([...ends.map((at) => fromBytes(bytes.subarray(0, at + 1))), name].filter(Boolean))) {
+    const { text, isKnown } = await doubtOf(moment, scope, extent, signal);
+    if (isKnown) {
+      return { text: [`Only the keys under ${nameOf(scope)} are shown, because ${whole.text}`, text].filter(Boolean).join("; "), scope };
+    }
+  }
+  return { text: whole.text, scope: null };
+}
+
+/**
+ * What is wrong with the state of a prefix at a revision or time: it is unknown, or has a warning.
+ * @param {string} moment @param {Base64} prefix @param {Extent} extent @param {AbortSignal} signal
+ */
+async function doubtOf(moment, prefix, extent, signal) {
+  const { condition, bounds } = keysUnder("prefix", prefix);
+  const [query, at] = isRevision(moment)
+    ? [`SELECT 1 FROM kv_at($at) WHERE ${condition} LIMIT 1`, Math.min(Math.max(Number(moment), 1), extent.last)]
+    : [`WITH asked AS (FROM kv WHERE ${condition}) SELECT revision_at(least($at::TIMESTAMPTZ, now()))`, moment];
   try {
-    return { text: (await sql(query, [parameter], { signal })).warning, isKnown: true };
+    return { text: (await sql(query, { ...bounds, at }, { signal })).warning, isKnown: true };
   } catch (error) {
     if (error instanceof CallError && error.code === "retention") {
       return { text: error.message, isKnown: false };
@@ -84,14 +124,15 @@ export async function doubtOf(moment, extent, signal) {
 /**
  * Loads levels of the tree at a past revision. Keys that are not UTF-8 are split in hexadecimal, which is slower.
  * @param {() => number} revision
+ * @param {() => Base64} scope Keys without this prefix are left out.
  * @param {AbortSignal} signal
  * @returns {Load}
  */
-export function levelsAt(revision, signal) {
+export function levelsAt(revision, scope, signal) {
   const cut = (/** @type {string} */ rest, /** @type {string} */ pattern) =>
     `coalesce(nullif(regexp_extract(${rest}, '${pattern}'), ''), ${rest})`;
-  const query = `
-    WITH pairs AS (SELECT key, key_text, value, mod_revision FROM kv_at($revision) WHERE key >= $start AND ($is_open OR key < $end)),
+  const query = (/** @type {string} */ keys) => `
+    WITH pairs AS (SELECT key, key_text, value, mod_revision FROM kv_at($revision) WHERE key >= $start AND ${keys}),
       named AS (SELECT octet_length(key) + coalesce(octet_length(value), 0) AS size, mod_revision,
         CASE WHEN key_text IS NULL THEN key[:$bytes] || unhex(${cut("substr(hex(key), 2 * $bytes + 1)", "^(?:..)*?2F")})
           ELSE key[:$bytes] || encode(${cut("substr(key_text, $characters + 1)", "^[^/]*/")}) END AS name
@@ -99,15 +140,15 @@ export function levelsAt(revision, signal) {
     SELECT name, count(*), sum(size)::BIGINT, max(mod_revision), (sum(count(*)) OVER ())::BIGINT
     FROM named GROUP BY name ORDER BY name LIMIT $limit`;
   return async (prefix, start, limit) => {
-    const end = endOfPrefix(prefix);
+    const [level, known] = [keysUnder("prefix", prefix), keysUnder("scope", scope())];
     const at = revision();
     const { rows } = await sql(
-      query,
+      query(`${level.condition} AND ${known.condition}`),
       {
         revision: at,
         start: { base64: start || prefix },
-        end: { base64: end },
-        is_open: end === "AA==",
+        ...level.bounds,
+        ...known.bounds,
         bytes: toBytes(prefix).length,
         characters: [...(toText(prefix) ?? "")].length,
         limit: limit + 1,
@@ -220,9 +261,10 @@ export async function lastRevisionOf(key, until, signal) {
 }
 
 /**
- * The newest changes of a key up to a revision, with what changed. `hidden` counts the others by their category.
+ * The newest changes of a key up to a revision, with what changed. `hidden` counts the others by their category,
+ * and `gaps` says which may be missing.
  * @param {Base64} key @param {number} until @param {number} limit @param {boolean} withStatus @param {AbortSignal} signal
- * @returns {Promise<{ versions: Version[], hidden: Record<string, number> }>}
+ * @returns {Promise<{ versions: Version[], hidden: Record<string, number>, gaps: string[] }>}
  */
 export async function versionsOf(key, until, limit, withStatus, signal) {
   const filters = { until, one_key: { base64: key }, show: withStatus ? "all" : "initial", newest: limit };
@@ -235,6 +277,7 @@ export async function versionsOf(key, until, limit, withStatus, signal) {
   return {
     versions: rows.map(([revision, version, hasValue]) => ({ revision, version, hasValue, change: /** @type {Entry} */ (changes.get(revision)) })),
     hidden: Object.fromEntries(hidden.map((one) => [one.category, one.changes])),
+    gaps: entries.filter(({ entry }) => entry === "gap").map(({ note }) => note ?? ""),
   };
 }
 

@@ -42,17 +42,19 @@ export async function showVersions(place, key, address, until, signal) {
     if (place.querySelector(".content")?.getAttribute("data-shows") === content.dataset.shows) {
       return; // another key was written
     }
-    if (!newest) {
-      fill(content, element("p", { class: "notice" }, "This key did not exist up to the time selected above."));
-      frame();
-      return;
-    }
     const withStatus = /status|all/.test(address.get("show") ?? "");
     const read = (/** @type {number} */ last, limit = VERSIONS_MAX) => versionsOf(key, last, limit, withStatus, signal);
     // Choosing a version renders the list again. It keeps the older versions that were loaded, and its position.
     const shown = [...place.querySelectorAll(".version-list")].find((one) => one.getAttribute("data-key") === key);
     const loaded = shown?.querySelectorAll("tbody tr").length ?? 0;
     const [found, isWritable] = await Promise.all([read(until, Math.max(VERSIONS_MAX, loaded)), mayWrite(key, signal)]);
+    const gaps = found.gaps.map((note) => element("p", { class: "notice warn" }, note));
+    if (!newest) {
+      const text = gaps.length ? "The history has no version of this key" : "This key did not exist";
+      fill(content, element("p", { class: "notice" }, `${text} up to the time selected above.`), gaps);
+      frame();
+      return;
+    }
     const later = Number(address.get("new")) || (found.versions[0]?.revision ?? newest);
     const earlier = Number(address.get("old")) || ((await lastRevisionOf(key, later - 1, signal)) ?? later - 1);
     const change = found.versions.find(({ revision }) => revision === later)?.change ?? (await changeAt(key, later, signal));
@@ -74,7 +76,7 @@ export async function showVersions(place, key, address, until, signal) {
     const options = kind && showOptions(kind, withStatus, found.hidden.status, choice.showsSecrets);
     const scroller = element("div", { class: "version-list", "data-key": key }, list, older);
     const scrollTop = shown?.scrollTop;
-    fill(content, change && showChange(change, choice.showsSecrets), options, scroller, comparison);
+    fill(content, gaps, change && showChange(change, choice.showsSecrets), options, scroller, comparison);
     frame();
     if (scrollTop) {
       scroller.scrollTop = scrollTop;
