@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import Final
 
 from etcray_storage.history.manifest import Part
@@ -28,7 +29,7 @@ def growth_in_a_week(parts: Sequence[Part], retention: Retention, now_ms: int) -
         return 0
     size, total = sum(part.bytes for part in written), sum(part.bytes for part in parts)
     ages = [retention.age_seconds, *(age for _, age in retention.prefixes)]
-    growths = [_growth_by_age(written, ages, per_ms, now_ms)]
+    growths = [per_ms * WEEK_MS, _growth_by_age(written, ages, now_ms)]
     is_all_limited = None not in ages[1:]
     if retention.bytes is not None and (is_all_limited or total <= retention.bytes * (1 + 2 / STEPS)):
         growths.append(retention.bytes - total)
@@ -38,16 +39,23 @@ def growth_in_a_week(parts: Sequence[Part], retention: Retention, now_ms: int) -
     return max(0, int(min(growths)))
 
 
-def _growth_by_age(parts: Sequence[Part], ages: Sequence[int | None], per_ms: float, now_ms: int) -> float:
-    """With several ages, the parts that are older than the short ones show how much of the growth stays."""
-    ages_ms = [math.inf if age is None else age * 1000 for age in ages]
-    short_ms = max((age for age in ages_ms if age <= WEEK_MS and age < max(ages_ms)), default=0)
-    thinned_ms = now_ms - int(short_ms * (1 + 1 / STEPS))
-    old = [part for part in parts if not short_ms or part.time_ms_max <= thinned_ms]
-    old_bytes, rate = sum(part.bytes for part in old), _lasting_rate(old, thinned_ms)
-    filling = per_ms * short_ms - (sum(part.bytes for part in parts) - old_bytes)
-    staying = min(rate * WEEK_MS, rate * (max(ages_ms) - short_ms) - old_bytes) if rate else 0
-    return max(0, filling) + max(0, staying)
+def _growth_by_age(parts: Sequence[Part], ages: Sequence[int | None], now_ms: int) -> float:
+    """The ages divide the history into bands. Each fills at the rate of its youngest parts, which have only
+    the rows that the shorter ages have left. An age above a week counts once a part has shown its effect."""
+
+    def thinned_ms(age_ms: float) -> int:
+        return now_ms - int(age_ms * (1 + 1 / STEPS))
+
+    *short, longest = sorted({math.inf if age is None else age * 1000 for age in ages})
+    oldest_ms = min(part.time_ms_max for part in parts)
+    bounds = [0, *(age for age in short if age <= WEEK_MS or oldest_ms <= thinned_ms(age)), longest]
+    growth, held = 0.0, 0
+    for begin, end in reversed(list(pairwise(bounds))):
+        older = sum(part.bytes for part in parts if not begin or part.time_ms_max <= thinned_ms(begin))
+        if rate := _lasting_rate(parts, thinned_ms(begin)):
+            growth += max(0, min(rate * WEEK_MS, rate * (end - begin) - (older - held)))
+        held = older
+    return growth
 
 
 def _lasting_rate(parts: Sequence[Part], now_ms: int) -> float:

@@ -56,3 +56,28 @@ def test_a_daily_job_counts_and_writes_that_have_ended_do_not():
 def test_a_retention_limits_the_growth(retention, parts):
     hourly = parts_of(range(0, 10 * HOUR_MS, HOUR_MS))
     assert growth(hourly, **retention) == pytest.approx(parts * SIZE, abs=1)
+
+
+DAY = 24 * 3_600
+
+
+@pytest.mark.parametrize(
+    ("retention", "days", "parts"),
+    [
+        ({"prefixes": (("/cache/", DAY),)}, 50, 16.8),
+        ({"prefixes": (("/cache/", 30 * DAY),)}, 50, 16.8),
+        ({"prefixes": (("/cache/", 30 * DAY),)}, 28, 168),
+        ({"prefixes": (("/cache/", DAY), ("/unused/", 7 * DAY))}, 50, 16.8),
+        ({"prefixes": (("/cache/", DAY), ("/unused/", 30 * DAY))}, 50, 16.8),
+        ({"prefixes": (("/cache/", DAY),), "age_seconds": 30 * DAY}, 30, 0),
+        ({"prefixes": (("/cache/", DAY),), "revisions": 100}, 50, 0),
+        ({"prefixes": (("/cache/", DAY), ("/config/", None)), "revisions": 100}, 50, 16.8),
+        ({"prefixes": (("/cache/", DAY), ("/config/", None)), "bytes": SIZE}, 50, 16.8),
+    ],
+)
+def test_only_what_outlasts_the_retention_of_a_prefix_grows(retention, days, parts):
+    """Nine tenths of the writes go to the first prefix."""
+    thinned_ms = min(days * DAY_MS, retention["prefixes"][0][1] * 1_100)
+    young, old = range(0, thinned_ms, HOUR_MS), range(thinned_ms, days * DAY_MS, HOUR_MS)
+    found = growth(parts_of(old, SIZE // 10) + parts_of(young), **retention)
+    assert found == pytest.approx(parts * SIZE, abs=SIZE / 2)
