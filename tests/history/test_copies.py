@@ -28,6 +28,7 @@ from etcray_storage.protocol.control import NO_LIMIT
 from tests.history.local_history import LocalLink, Workload
 from tests.history.model import all_rows
 from tests.history.searching import files_with, secret
+from tests.history.test_retention import horizon_in
 from tests.history.test_secrets import restored
 from tests.member.local_cluster import LocalCluster
 from tests.waiting import wait_for
@@ -198,6 +199,60 @@ def test_a_copy_that_returns_repairs_the_gap_of_one_that_was_built_without_it(co
     wait_for(lambda: not copies.running[B].status().gaps or None, "the repair")
     copies.settle()
     assert rows_and_gaps(copies, B) == rows_and_gaps(copies, A)
+
+
+@pytest.mark.parametrize(
+    ("limits", "limited"),
+    [
+        ({"retention_seconds": 1}, (b"/cache/a", b"/config/a")),
+        ({"retention_prefixes": (("/cache/", 1),)}, (b"/cache/a",)),
+        ({"retention_seconds": 1, "retention_prefixes": (("/config/", None),)}, (b"/cache/a",)),
+    ],
+)
+def test_retention_reaches_every_copy_and_a_transfer_carries_what_it_dropped(
+    copies, monkeypatch, limits, limited
+):
+    def write():
+        for key in keys * 2:
+            copies.put(key, b"value")
+            written.append((key, len(written) + 2))
+        copies.settle()
+        return len(written) + 1
+
+    def wait_for_horizon(name, horizon):
+        horizons = {key: horizon if key in limited else 1 for key in keys}
+        firsts = {key: main for key, main in written if main <= horizons[key]}
+        kept = sorted((key, main) for key, main in written if main >= firsts.get(key, 0))
+        wait_for(lambda: {key: horizon_in(copies.store(name), key) for key in keys} == horizons or None, name)
+        assert sorted((key, main) for key, _, main, *_ in all_rows(copies.store(name))) == kept, name
+
+    monkeypatch.setattr(fetcher, "FORGET_SECONDS", 0.02)
+    monkeypatch.setattr(fetcher, "FORGET_REST_FACTOR", 0)
+    keys, written = (b"/cache/a", b"/config/a"), []
+    copies.start(A)
+    copies.start(B)
+    copies.configure(**limits)
+    horizon = write()
+    for name in (A, B):
+        wait_for_horizon(name, horizon)
+    copies.stop(B)
+    horizon = write()
+    wait_for_horizon(A, horizon)
+
+    # Without limits, no copy can make up for a wrong transfer by dropping the rows again.
+    copies.configure(retention_seconds=None, retention_prefixes=())
+    write()
+    copies.compact()
+    copies.start(B)
+    copies.settle()
+    wait_for_horizon(B, horizon)
+
+    copies.stop()
+    copies.start(C)
+    copies.settle()
+    assert horizon_in(copies.store(C), b"/config/a") > horizon
+    copies.start(B)
+    wait_for_horizon(C, horizon)
 
 
 def test_erasures_and_redactions_reach_a_copy_that_was_down(copies, tmp_path):

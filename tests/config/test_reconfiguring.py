@@ -1,0 +1,50 @@
+"""A setting that an earlier release would ignore is refused until the upgrade is finished."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from etcray.config.option_table import options_from
+from etcray.config.settings import changed
+from etcray.errors import CommandFailedError
+from etcray.operations import reconfiguring
+from etcray.protocol.spec import encode_spec
+from tests.cli.test_running_clusters import STATUS
+from tests.config.test_spellings import NEW
+
+
+@pytest.mark.parametrize(
+    ("member_version", "given", "is_refused"),
+    [
+        ("0.3.0", "/config/=forever", True),
+        ("0.3.0", "/cache/=2d", True),
+        ("0.3.0", "/cache/=1d", False),
+        ("0.3.0", "off", False),
+        ("0.4.0", "/config/=forever", False),
+    ],
+)
+def test_retention_by_prefix_needs_one_version_in_all_actors(
+    monkeypatch: pytest.MonkeyPatch, member_version: str, given: str, is_refused: bool
+) -> None:
+    monkeypatch.setattr(reconfiguring.ray_runtime, "wait_for", lambda calls, seconds: calls)
+    spec = changed(NEW, options_from({"history_retention_prefix": "/cache/=1d"}))
+    change = Mock(return_value=(["changed"], ""))
+    supervisor = SimpleNamespace(
+        spec=SimpleNamespace(remote=lambda: encode_spec(spec)), change_settings=SimpleNamespace(remote=change)
+    )
+    status = replace(
+        STATUS,
+        members=(replace(STATUS.members[0], version=member_version),),
+        supervisor=replace(STATUS.supervisor, version="0.4.0"),
+    )
+    options = options_from({"history_retention_prefix": given})
+    if is_refused:
+        with pytest.raises(CommandFailedError, match=r"nothing was changed: .* needs one version"):
+            reconfiguring.reconfigure(supervisor, status, options, 1)
+    else:
+        assert reconfiguring.reconfigure(supervisor, status, options, 1) == ["changed"]
+    assert change.called != is_refused
