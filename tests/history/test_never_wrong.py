@@ -99,10 +99,11 @@ class World:
     def prune(self):
         self.root.sql("SELECT 1")
         self.served.service._opened.store.seal()
-        self.complete_after, self.known_from = self.revision, len(self.moments)
         self.write()
         self.root.sql("SELECT 1")
         assert not self.served.service.prune(1).problem
+        self.complete_after, self.known_from = self.revision, len(self.moments) - 1
+        self.write()
 
     def erase(self):
         key = self.random.choice(KEYS)
