@@ -43,7 +43,7 @@ from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_
 from etcray.launching.nodes import environments
 from etcray.launching.serving.readiness import Waiting, notes_of_copy
 from etcray.maps.calls import Programs
-from etcray.operations import redactions
+from etcray.operations import unmatched_prefixes
 from etcray.operations.backing_up import (
     back_up,
     scheduled_location,
@@ -490,7 +490,7 @@ class Cluster(Membership, Programs):
             status = self.look()
             if status is not None and status.serving and self._owes_changes:
                 self._owes_changes = False
-                for line in (*status.launch_changes, *self._redaction_warnings(status)):
+                for line in (*status.launch_changes, *self._prefix_warnings(status)):
                     tell(line)
             watch(status)
             if waiting.is_over(status, clock()):
@@ -501,11 +501,11 @@ class Cluster(Membership, Programs):
                 return status
             time.sleep(0.05)
 
-    def _redaction_warnings(self, status: ClusterStatus) -> list[str]:
-        if status.history is None or not status.history.redact:
+    def _prefix_warnings(self, status: ClusterStatus) -> list[str]:
+        if (history := status.history) is None or not (history.redact or history.retention_prefixes):
             return []
         with ray_connection.calls(self._session):
-            return redactions.warnings_of(status.history.redact, status)
+            return unmatched_prefixes.warnings_of(history.redact, [*dict(history.retention_prefixes)], status)
 
     def announce(self, status: ClusterStatus) -> None:
         """Record the endpoints for this user's `etcray` commands, if this program launched the cluster."""

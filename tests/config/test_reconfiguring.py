@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from etcray.config.option_table import options_from
 from etcray.config.settings import changed
-from etcray.errors import CommandFailedError
+from etcray.errors import CommandFailedError, OptionsError
 from etcray.operations import reconfiguring
 from etcray.protocol.spec import encode_spec
 from tests.cli.test_running_clusters import STATUS
@@ -31,6 +31,7 @@ def test_retention_by_prefix_needs_one_version_in_all_actors(
     monkeypatch: pytest.MonkeyPatch, member_version: str, given: str, is_refused: bool
 ) -> None:
     monkeypatch.setattr(reconfiguring.ray_runtime, "wait_for", lambda calls, seconds: calls)
+    monkeypatch.setattr(reconfiguring.unmatched_prefixes, "_ask_leader", lambda prefixes, status: [])
     spec = changed(NEW, options_from({"history_retention_prefix": "/cache/=1d"}))
     change = Mock(return_value=(["changed"], ""))
     supervisor = SimpleNamespace(
@@ -48,3 +49,39 @@ def test_retention_by_prefix_needs_one_version_in_all_actors(
     else:
         assert reconfiguring.reconfigure(supervisor, status, options, 1) == ["changed"]
     assert change.called != is_refused
+
+
+def reconfigured(monkeypatch: pytest.MonkeyPatch, version: str, **given: str) -> list[str]:
+    """In a cluster of one version, whose keys are all under /cache/."""
+    monkeypatch.setattr(reconfiguring.ray_runtime, "wait_for", lambda calls, seconds: calls)
+    monkeypatch.setattr(
+        reconfiguring.unmatched_prefixes, "_ask_leader", lambda prefixes, status: {*prefixes} - {"/cache/"}
+    )
+    supervisor = Mock()
+    supervisor.spec.remote.return_value = encode_spec(NEW)
+    supervisor.change_settings.remote.return_value = [], ""
+    status = replace(
+        STATUS,
+        members=(replace(STATUS.members[0], version=version),),
+        supervisor=replace(STATUS.supervisor, version=version),
+    )
+    return reconfiguring.reconfigure(supervisor, status, options_from(given), 1)
+
+
+@pytest.mark.parametrize("given", ["/cache/=1d", "off"])
+def test_a_cluster_of_0_3_is_not_sent_the_option(monkeypatch: pytest.MonkeyPatch, given: str) -> None:
+    with pytest.raises(CommandFailedError, match=r"nothing was changed: .* the cluster runs 0\.3\.0"):
+        reconfigured(monkeypatch, "0.3.0", history_retention_prefix=given)
+    assert reconfigured(monkeypatch, "0.3.0", history_retention_age="1d") == []
+
+
+def test_a_retention_that_matches_no_key_gets_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    (warning,) = reconfigured(monkeypatch, "0.4.0", history_retention_prefix="cache/=30s,/cache/=30s")
+    assert "no key begins with 'cache/', so that retention" in warning
+
+
+def test_a_wrong_word_for_no_limit_is_told_the_right_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(OptionsError, match="write forever"):
+        reconfigured(monkeypatch, "0.4.0", history_retention_prefix="/config/=never")
+    with pytest.raises(OptionsError, match="write off"):
+        reconfigured(monkeypatch, "0.4.0", history_retention_age="forever")

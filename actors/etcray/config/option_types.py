@@ -177,7 +177,14 @@ class _ByPrefix(NamedTuple):
 
 
 def _age(text: str) -> int | None:
-    return None if text.lower() == FOREVER else parse_seconds(text)
+    return None if text.lower() == FOREVER else _limited_age(text, FOREVER)
+
+
+def _limited_age(text: str, unlimited: str = OFF) -> int:
+    try:
+        return parse_seconds(text)
+    except OptionsError as error:
+        raise OptionsError(f"{error}. To keep everything, write {unlimited}") from error
 
 
 def show_age(seconds: int | None) -> str:
@@ -265,7 +272,7 @@ WHOLE_SECONDS: Final = _time_in("SECONDS", 1)
 MILLISECONDS: Final = _time_in("MILLISECONDS", 1000)
 INTERVAL: Final = Type("DURATION", parse_seconds, show_seconds, (int,))
 SIZE: Final = Type("BYTES", parse_bytes, show_bytes)
-AGE_LIMIT: Final = Type("DURATION", parse_seconds, show_seconds, (int,), OFF)
+AGE_LIMIT: Final = Type("DURATION", _limited_age, show_seconds, (int,), OFF)
 COUNT_LIMIT: Final = Type("N", parse_count, str, (int,), OFF)
 SIZE_LIMIT: Final = Type("BYTES", parse_bytes, show_bytes, (int,), OFF)
 QUOTA: Final = Type(

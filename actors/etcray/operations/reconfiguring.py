@@ -14,10 +14,11 @@ from etcray.launching.inspection import gathering
 from etcray.launching.inspection.inquiry import Inquiry
 from etcray.launching.launch import accepted
 from etcray.launching.rules import wording
-from etcray.operations import redactions
+from etcray.operations import unmatched_prefixes
 from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec, stored_history
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import ray_runtime
+from etcray.support.release import VERSION
 
 
 def reconfigure(supervisor: Any, status: ClusterStatus, options: LaunchOptions, seconds: float) -> list[str]:
@@ -25,6 +26,7 @@ def reconfigure(supervisor: Any, status: ClusterStatus, options: LaunchOptions, 
     all actors that serve have it. Raises OptionsError, or another ClusterError."""
     before = decode_spec(_answer(supervisor.spec.remote(), seconds))
     checked = changed(before, options)
+    _check_supervisor(options, status)
     _check_one_release(before, checked, status)
     notes = _check_backup_location(before, checked)
     notes += sorted({*history_options.notes(checked)} - {*history_options.notes(before)})
@@ -32,8 +34,21 @@ def reconfigure(supervisor: Any, status: ClusterStatus, options: LaunchOptions, 
     lines, problem = _answer(call, seconds + ray_runtime.STATUS_SECONDS)
     if problem:
         raise CommandFailedError(problem)
-    added = [one for one in stored_history(checked).redact if one not in stored_history(before).redact]
-    return [*lines, *notes, *redactions.warnings_of(added, status)]
+    old, new = stored_history(before), stored_history(checked)
+    redacted = [one for one in new.redact if one not in old.redact]
+    retained = [rule[0] for rule in new.retention_prefixes if rule not in old.retention_prefixes]
+    return [*lines, *notes, *unmatched_prefixes.warnings_of(redacted, retained, status)]
+
+
+def _check_supervisor(options: LaunchOptions, status: ClusterStatus) -> None:
+    """A supervisor of 0.3 does not know retention by prefix. An editable install keeps its old number, so
+    this process's own version passes."""
+    version = status.supervisor.version
+    if options.history_retention_prefix and version != VERSION and version.startswith("0.3."):
+        raise CommandFailedError(
+            f"nothing was changed: --history-retention-prefix needs etcray 0.4, and the cluster runs "
+            f"{version}. Install 0.4 on its machines, and run `etcray restart`"
+        )
 
 
 def _check_one_release(before: ClusterSpec, spec: ClusterSpec, status: ClusterStatus) -> None:

@@ -1,4 +1,4 @@
-"""Warns of redactions that match no key, because a mistyped prefix leaves the secrets in the history."""
+"""Warns of prefixes that match no key: a mistyped one leaves secrets in the history, or loses settings."""
 
 from __future__ import annotations
 
@@ -13,17 +13,20 @@ from etcray.support.spellings import show_prefix
 ANSWER_SECONDS: Final = 10.0
 
 
-def warnings_of(prefixes: Sequence[str], status: ClusterStatus) -> list[str]:
-    """Asks the leader, and so needs a connection to Ray."""
-    if not prefixes:
+def warnings_of(redacted: Sequence[str], retained: Sequence[str], status: ClusterStatus) -> list[str]:
+    """`retained` have a retention of their own. Asks the leader, and so needs a connection to Ray."""
+    effects = [(prefix, "redaction hides no current value") for prefix in redacted]
+    effects += [(prefix, "retention applies to no current key") for prefix in retained]
+    if not effects:
         return []
-    unmatched = _ask_leader(prefixes, status)
+    unmatched = _ask_leader([*redacted, *retained], status)
     if unmatched is None:
-        return ["the redactions are in force, but the leader could not tell whether they match any key"]
+        return ["the prefixes are in force, but the leader could not tell whether they match any key"]
     return [
-        f"warning: no key begins with '{show_prefix(prefix)}', so that redaction hides no current value. "
+        f"warning: no key begins with '{show_prefix(prefix)}', so that {effect}. "
         "Check its spelling, unless such keys are yet to come"
-        for prefix in unmatched
+        for prefix, effect in effects
+        if prefix in unmatched
     ]
 
 
