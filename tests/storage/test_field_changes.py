@@ -128,3 +128,9 @@ def test_a_comparison_has_or_counts_all_lines_of_both_sides_in_order():
             for side, cell in zip((left, right), row, strict=True):
                 side.extend([] if cell is None else ["".join(cell)])
         assert (left, right) == (old, new)
+
+
+def test_a_whole_value_that_is_json_is_not_shown_as_a_string():
+    assert lines_of(b'{"v":0}', b"77") == ['{"v":0} → 77']
+    assert lines_of(b"true", b"true ") == ['true → "true "']
+    assert lines_of(b"1", b'"1"') == [r'1 → "\"1\""']
