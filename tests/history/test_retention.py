@@ -14,6 +14,7 @@ import pytest
 from msgspec.structs import replace
 from typer.testing import CliRunner
 
+from etcray.cli.cluster.screen import retention_of
 from etcray.cli.main import app
 from etcray.client import HistoryGapError
 from etcray.client.errors import PreconditionError
@@ -23,7 +24,8 @@ from etcray.config.settings import changed, settings_of
 from etcray.errors import OptionsError
 from etcray.history.replication.peers import ListParts
 from etcray.protocol.spec import HistorySpec
-from etcray.sql.export_files import DATABASE
+from etcray.sql.export import Export
+from etcray.sql.export_files import DATABASE, ExportDirectory
 from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find
 from etcray_storage.backup.manifests import read_backups
@@ -37,14 +39,26 @@ from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import HistoryBatch
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.lineage import IMPORT_MARKER
+from etcray_storage.query.views import exported
 from etcray_storage.revisions.extents import EVERYTHING, continues
 from tests.config.test_spellings import NEW
-from tests.history.model import Model, Row, all_rows, ask, expected_rows, pairs_of, rows_of, rows_table
+from tests.history.model import (
+    Model,
+    Row,
+    all_rows,
+    ask,
+    expected_rows,
+    pairs_of,
+    rows_of,
+    rows_table,
+    table_of,
+)
 from tests.history.searching import files_with, secret
 from tests.history.served import serving
 from tests.storage.backup.test_backups import back_up, pairs_at, restored
 from tests.storage.history.test_store import warning_of
 from tests.storage.history.test_store_crash import StoreImages
+from tests.storage.query.test_locks import COLUMNS, Story, assert_never_wrong, shown
 
 pytestmark = pytest.mark.slow
 
@@ -378,6 +392,49 @@ def test_a_query_warns_although_the_keys_that_are_left_begin_with_their_creation
         for sql in ("FROM history_of('/cache/a')", "FROM history WHERE key_text LIKE '/cache/%'"):
             answer = ask(world.store, sql)
             assert (len(rows_of(answer)), "lacks revisions 1 to 3" in warning_of(answer)) == (1, True), sql
+
+
+@pytest.mark.parametrize("dropped", ["/b/", "/etcray/semaphores/", "/a/nested/"])
+def test_a_lock_depends_only_on_the_gaps_of_its_own_keys(world: World, tmp_path: Path, dropped: str) -> None:
+    def answer(sql: str, parameters: list[object]) -> SimpleNamespace:
+        table = table_of(ask(store, sql, *parameters))
+        return SimpleNamespace(revision=store.position, arrow=lambda: table)
+
+    story, store = Story(0), world.store
+    store.append(story.model.batch(1, story.model.revision))
+    spoiled = ("/a/", dropped) if dropped == "/a/nested/" else (dropped,)
+    others = [row for row in shown(store) if not row["key"].startswith(tuple(map(str.encode, spoiled)))]
+    kept = tuple((one, None) for one in ("/a/", "/b/", "/etcray/") if one != dropped)
+    store.retention = Retention(revisions=50, prefixes=(*kept, (dropped, 36_500 * DAY)))
+    settle(store)
+    assert latest(store.manifest.horizons) > 50
+    found = shown(store)
+    assert_never_wrong(found, story)
+    assert [row for row in others if row["name"] and row not in found] == []
+
+    (place := tmp_path / "export").mkdir()
+    list(Export(ExportDirectory(place), answer).run(None, None))
+    sql = f"SELECT COLUMNS(*)::VARCHAR FROM (SELECT {COLUMNS} FROM locks) ORDER BY ALL"
+    with exported.connect(Export(ExportDirectory(place), answer).contents()) as stock:
+        assert stock.execute(f"SET TimeZone = 'UTC'; {sql}").fetchall() == rows_of(ask(store, sql))
+
+
+def test_messages_are_true_of_a_prefix_that_has_the_horizon_of_other_keys(world: World) -> None:
+    world.grow(random.Random(3), 40, HOUR_MS)
+    world.store.retention = limits = Retention(DAY, prefixes=(("/cache/", DAY), ("/config/", None)))
+    world.wait()
+    ((note,),) = rows_of(
+        ask(world.store, "SELECT note FROM change_log(prefix := '/cache/') WHERE entry = 'gap'")
+    )
+    assert note.startswith("the history of the keys outside '/config/' is complete only from revision")
+    assert "/config/" not in warning_of(ask(world.store, "FROM history", readable=[(b"/cache/", b"/cache0")]))
+    report = SimpleNamespace(
+        retention_seconds=None,
+        retention_revisions=None,
+        retention_bytes=None,
+        retention_prefixes=limits.prefixes,
+    )
+    assert retention_of(report) == "keeps /cache/ at most 1d, /config/ forever, and otherwise everything"
 
 
 def test_the_revisions_of_an_import_stay_a_gap(world: World) -> None:

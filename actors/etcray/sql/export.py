@@ -28,10 +28,11 @@ from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.export_files import ExportDirectory, other_content
 from etcray_storage.history import times
 from etcray_storage.history.imports import Mark, imported
+from etcray_storage.history.prefix_gaps import PrefixGaps, joined, of_all_keys
 from etcray_storage.history.rows import LOST_DELETION_SUB, Gap, merged
 from etcray_storage.lineage import BEHIND_SOURCE, IMPORT_MARKER, Lineage, UnknownTime
 from etcray_storage.protocol.limits import MIB
-from etcray_storage.query.result_types import LINEAGE, PERMISSIONS, WARNING, timeline_in
+from etcray_storage.query.result_types import LINEAGE, PERMISSIONS, PREFIX_GAPS, WARNING, timeline_in
 from etcray_storage.query.views import exported
 from etcray_storage.query.views.schema import EXPORT_COLUMNS, LAST_TIME_MS
 from etcray_storage.revisions.timeline import Timeline, timeline_of
@@ -145,9 +146,11 @@ class Export:
         self._final = self._ask_final()
         self._erase(self._final)
 
-    def gaps(self) -> list[Gap]:
-        """The history's current gaps."""
-        return [Gap(*row) for row in self._rows("FROM gaps ORDER BY first_revision")]
+    def _gaps(self) -> tuple[list[Gap], PrefixGaps]:
+        """The history's current gaps, and those of each prefix if they differ."""
+        table = self._ask("FROM gaps ORDER BY first_revision", []).arrow()
+        own = (table.schema.metadata or {}).get(PREFIX_GAPS, b"[]")
+        return [Gap(*row) for row in _tuples(table)], msgspec.json.decode(own, type=PrefixGaps)
 
     def contents(self) -> exported.Contents:
         final = self._ask_final() if self._final is None else self._final
@@ -155,11 +158,12 @@ class Export:
         holes = self._directory.holes(position)
         left_out = [hole for hole in holes if self._lacks_rows(hole, gaps)]
         own = [gap for hole in holes if hole not in left_out for gap in within(gaps, *hole)]
-        for file in chain:
+        for file in (file for file in chain if not file.prefix_gaps):
             own += within(gaps, file.first, file.last) if file.gaps is None else file.gaps
         if chain:  # an earlier etcray did not record imports as gaps
             marks = exported.query([file.path for file in chain], _MARKS, [IMPORT_MARKER])
             own += imported(map(Mark._make, _tuples(marks)))
+        by_prefix = [file.prefix_gaps for file in chain if file.prefix_gaps]
         sides = {name: _unpacked(final, name) for name in exported.SIDE_TABLES}
         names = [file.path.name for file in chain]
         timeline = self._timeline([file.path for file in chain])
@@ -167,13 +171,14 @@ class Export:
             self._directory.path,
             names,
             position,
-            merged(own),
+            merged([*own, *(gap for file in chain for gap in file.gaps or ())]),
             left_out,
             self._no_rows,
             sides,
             [*timeline.unknown_times, self._end(position, timeline, final)],
             suspects=timeline.suspects,
             ancestors=self._source.lineage.ancestors,
+            prefix_gaps=joined(of_all_keys([*own, *left_out]), *by_prefix),
         )
 
     def _position(self) -> int:
@@ -289,20 +294,26 @@ class Export:
 
     def _fetch(self, first: int, last: int, gaps: Sequence[Gap]) -> Iterator[tuple[Path, int]]:
         """`gaps` may be out of date: each page is checked against the current ones."""
-        base = self._base_in(first, last, gaps)
+        start, base = first, self._base_in(first, last, gaps)
         pages = self._pages(first, last)
         if base is not None:  # one file has to end there, even if the history has no rows for it
             *before, (begin, _) = [*self._pages(first, base)] or [(first, base)]
             pages = itertools.chain(before, [(begin, base)], self._pages(base + 1, last))
         for begin, through in pages:
             rows = self._read(begin, through)
-            gaps = self.gaps()  # after the rows, because retention may drop revisions at any time
+            gaps, by_prefix = self._gaps()  # after the rows, because retention may drop revisions at any time
             if self._base_in(begin, last, gaps) not in (None, base):
                 yield from self._fetch(begin, last, gaps)
                 return
             if through == base:
                 rows = pa.concat_tables([rows, self._lost_deletions(base, rows)])
-            yield self._directory.add(begin, through, rows, within(gaps, begin, through)), rows.num_rows
+            # The deletions that a prefix has lost are recorded at `base`, so its gap reaches there.
+            own = [
+                (prefix, within(gaps if base and self._base_in(start, last, some) else some, begin, through))
+                for prefix, some in by_prefix
+            ]
+            missing = within(gaps, begin, through)
+            yield self._directory.add(begin, through, rows, missing, own if missing else ()), rows.num_rows
             first = through + 1
         if base is None and self._base_in(first, last, gaps) is not None:  # the last rows are before it
             yield from self._fetch(first, last, gaps)

@@ -33,6 +33,7 @@ from etcray_storage.files import object_store, urls
 from etcray_storage.files.atomic import replacing
 from etcray_storage.files.locks import take_lock
 from etcray_storage.files.object_store import ObjectStore
+from etcray_storage.history.prefix_gaps import PrefixGaps
 from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import Lineage
 from etcray_storage.query.views import exported
@@ -45,6 +46,7 @@ ROW_GROUP_ROWS: Final = 65_536
 
 _NAME: Final = re.compile(r"history-(\d{12,})-(\d{12,})\.parquet")
 _GAPS: Final = b"etcray.gaps"
+_PREFIX_GAPS: Final = b"etcray.prefix_gaps"
 
 
 class RowsFile(NamedTuple):
@@ -54,6 +56,8 @@ class RowsFile(NamedTuple):
     gaps: list[Gap] | None
     """The gaps within the file's revisions. None for a file of an earlier release, which also lacks some
     columns."""
+    prefix_gaps: PrefixGaps = ()
+    """Which keys have which of these gaps; empty if all keys have them."""
 
 
 class State(msgspec.Struct):
@@ -93,11 +97,13 @@ class ExportDirectory:
         for path in self.path.iterdir():
             if name := _NAME.fullmatch(path.name):
                 try:
-                    gaps = (parquet.read_schema(path).metadata or {}).get(_GAPS)
+                    metadata = parquet.read_schema(path).metadata or {}
+                    gaps = metadata.get(_GAPS)
+                    own = msgspec.json.decode(metadata.get(_PREFIX_GAPS, b"[]"), type=PrefixGaps)
                     known = None if gaps is None else msgspec.json.decode(gaps, type=list[Gap])
                 except (pa.ArrowException, msgspec.DecodeError) as error:
                     raise other_content(path) from error
-                yield RowsFile(int(name[1]), int(name[2]), path, known)
+                yield RowsFile(int(name[1]), int(name[2]), path, known, own)
 
     def chain(self) -> list[RowsFile]:
         """The files in order, without those that overlap an earlier one."""
@@ -114,7 +120,7 @@ class ExportDirectory:
         found = (Gap(first, min(last, end)) for first, last in zip(starts, ends, strict=True))
         return [hole for hole in found if hole.first <= hole.last]
 
-    def add(self, first: int, last: int, rows: pa.Table, gaps: Sequence[Gap]) -> Path:
+    def add(self, first: int, last: int, rows: pa.Table, gaps: Sequence[Gap], own: PrefixGaps = ()) -> Path:
         """Write the file for these revisions. An existing file with different rows is not replaced, because
         it may be the only copy of those rows."""
         path = self.path / f"history-{first:012}-{last:012}.parquet"
@@ -123,9 +129,12 @@ class ExportDirectory:
             shared = [name for name in rows.column_names if name in present.column_names]
             if shared != present.column_names or not _sorted(present).equals(_sorted(rows).select(shared)):
                 raise other_content(path)
-        self.write(path, rows.replace_schema_metadata({_GAPS: msgspec.json.encode(gaps)}))
+        metadata = {_GAPS: msgspec.json.encode(gaps)} | (
+            {_PREFIX_GAPS: msgspec.json.encode(own)} if own else {}
+        )
+        self.write(path, rows.replace_schema_metadata(metadata))
         others = (file for file in self.files if file.path != path)
-        self.files = sorted([*others, RowsFile(first, last, path, list(gaps))], key=_order)
+        self.files = sorted([*others, RowsFile(first, last, path, list(gaps), own)], key=_order)
         return path
 
     def write(self, path: Path, rows: pa.Table) -> None:

@@ -142,7 +142,7 @@ def _with_horizons(found: Found, accept_data_loss: bool) -> Found:
     later = tuple(one for one in found.backup.horizons if one.revision > found.revision)
     if not later:
         return found
-    dropped = f"retention has dropped the values that {horizons.named(later)} had then"
+    dropped = f"retention has dropped the values that {horizons.named(later, found.backup.horizons)} had then"
     if not accept_data_loss:
         raise DataDirectoryError(
             f"revision {found.revision} cannot be restored completely: {dropped}. Ask for revision "

@@ -8,7 +8,7 @@ Guarantees
   gap. None of the cluster's guarantees depends on it.
 - A request to remove values (`erasures`) is carried out (`erasing`) despite crashes and refetched rows.
 - Retention keeps the state of each key from its *horizon* on (`horizons`), and drops all other rows from the
-  files. It records the horizons in the same step.
+  files. It records the horizons in the same step. `prefix_gaps` turns them into the gaps of each key.
 - A snapshot never changes, and its files stay until it is released.
 
 On disk

@@ -79,10 +79,17 @@ def within(horizons: Horizons, intervals: Iterable[Interval]) -> Iterator[Horizo
             yield from [one for one in horizons if key.startswith(one.prefix)][-1:]
 
 
-def named(horizons: Iterable[Horizon]) -> str:
-    """The keys that have these horizons, for a message."""
-    prefixes = sorted({one.prefix for one in horizons})
-    names = [repr(one.decode(errors="backslashreplace")) for one in prefixes if one]
-    if b"" in prefixes:
-        return "the keys without a retention of their own" + "".join(f", and under {one}" for one in names)
-    return f"the keys under {', '.join(names)}"
+def named(some: Iterable[Horizon], horizons: Horizons) -> str:
+    """The keys that have `some` of the horizons, for a message. A prefix with a retention of its own is not
+    listed while it has the horizon of other keys, so the message speaks only of prefixes."""
+    chosen = {one.prefix for one in some}
+    if b"" not in chosen:
+        return f"the keys under {_listed(chosen)}"
+    if not (others := {one.prefix for one in horizons} - chosen):
+        return "all keys"
+    inner = {one for one in chosen if one.startswith(tuple(others))}
+    return f"the keys outside {_listed(others)}" + (f", and those under {_listed(inner)}" if inner else "")
+
+
+def _listed(prefixes: Iterable[bytes]) -> str:
+    return ", ".join(repr(one.decode(errors="backslashreplace")) for one in sorted(prefixes))

@@ -15,7 +15,8 @@ Each of these imports only from those below it:
 `result_types` maps the types of its result to Arrow. `limits` says what one query may use.
 
 Retention may differ by prefix. `syntax.key_ranges` finds the keys of a statement, and the latest of their
-horizons becomes a gap for it. So the tables, refusals and warnings know only gaps.
+horizons becomes a gap for it. So the tables, refusals and warnings know only gaps. Only `locks` computes its
+rows from gaps, and so gets those of each prefix (`history.prefix_gaps`).
 
 SQL is untrusted code and DuckDB has no internal isolation, so there are four independent layers of defence:
 

@@ -17,6 +17,7 @@ import msgspec
 
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.horizons import Horizons
+from etcray_storage.history.prefix_gaps import PrefixGaps
 from etcray_storage.history.rows import Gap, merged
 from etcray_storage.lineage import Lineage
 from etcray_storage.protocol.limits import (
@@ -135,6 +136,8 @@ class Run(msgspec.Struct, frozen=True):
     """`deciding.with_horizons` turns those of the statement's keys into a gap."""
     dropped: str = ""
     """The keys because of which it has done so; empty if it has not."""
+    prefix_gaps: PrefixGaps = ()
+    """If it has, these are the gaps that each key really has."""
 
     @property
     def unknown(self) -> list[Gap]:

@@ -161,6 +161,10 @@ def shown(store, **limits):
 def assert_never_wrong(found, story):
     """Each row is a true one, with NULL for some columns. A waiter's key may stand for its permit's."""
     true_rows = story.rows()
+    permits = [row for row in found if row["kind"] == "permit"]
+    turns = {row["request_revision"]: row["acquire_revision"] for row in true_rows}
+    shown_turns = [row["acquire_revision"] or turns[row["request_revision"]] for row in permits]
+    assert all(shown_turns.count(turn) == 1 for turn in shown_turns if turn), "a request has two rows"
     for row in found:
         known = {name: value for name, value in row.items() if value is not None}
         if b"/waiters/" in row["key"] and row["outcome"] is None:
@@ -220,6 +224,21 @@ def test_a_gap_hides_only_what_happened_in_it(store, story):
     assert b"lacks revisions 31 to 41, 61 to 74" in ask(store, "FROM locks").arrow
 
 
+def test_a_permit_that_was_granted_in_a_gap_has_one_row(store):
+    story = Story(0)
+    waited = next(
+        one for one in story.requests if one.style == "permit" and (one.acquired or 0) > one.requested + 1
+    )
+    store.append(story.model.batch(1, waited.requested))
+    base = store.begin_base(waited.acquired)
+    base.add(story.model.compacted(waited.acquired))
+    base.finish()
+    store.append(story.model.batch(waited.acquired, story.model.revision))
+    found = shown(store)
+    assert waited.acquired in [row["fencing_token"] for row in found]
+    assert_never_wrong(found, story)
+
+
 def test_a_user_who_reads_a_part_of_a_queue_is_told_no_turn_from_it(store, story):
     fill(store, story)
     first = b"/a/%x" % LEASES[0]
@@ -269,12 +288,19 @@ def test_retention_of_another_prefix_does_not_affect_a_lock_that_is_asked_by_nam
         "name IN ('/a', '/b') AND pid = 1": [(b"/a/", b"/a0"), (b"/b/", b"/b0")],
         "name LIKE '/locks/%'": [(b"/locks/", b"/locks0")],
         "name < '/a!'": [(b"", b"")],
-        "key_text = '/a/1a'": [(b"", b"")],
     }.items():
         tree = json.loads(parser.tree(f"FROM locks WHERE {condition}"))
         assert key_ranges(tree, {"locks"}, ()) == [
             (b"/etcray/semaphores/", b"/etcray/semaphores0"),
             *expected,
+        ]
+    for condition, expected in {
+        "key_text = '/a/1a'": (b"/a/", b"/a0"),
+        "key_text LIKE '/locks/%'": (b"/locks/", b"/locks0"),
+        "key_text LIKE '/locks/a/1%' AND name LIKE '/locks/%'": (b"/locks/a/", b"/locks/a0"),
+    }.items():
+        assert key_ranges(json.loads(parser.tree(f"FROM locks WHERE {condition}")), {"locks"}, ()) == [
+            expected
         ]
 
 

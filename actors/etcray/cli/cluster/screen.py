@@ -323,9 +323,14 @@ def retention_of(history: HistoryReport) -> str:
         None if history.retention_bytes is None else show_bytes(history.retention_bytes),
     ]
     told = [limit for limit in limits if limit is not None]
-    own = ", ".join(f"{prefix} {show_age(seconds)}" for prefix, seconds in history.retention_prefixes)
-    general = f"keeps at most {', '.join(told)}" if told else "has no retention limit"
-    return f"{general}, but keeps {own}" if own else general
+    general = f"at most {', '.join(told)}" if told else ""
+    if not history.retention_prefixes:
+        return f"keeps {general}" if general else "has no retention limit"
+    own = ", ".join(
+        f"{prefix} {'' if seconds is None else 'at most '}{show_age(seconds)}"
+        for prefix, seconds in history.retention_prefixes
+    )
+    return f"keeps {own}, and otherwise {general or 'everything'}"
 
 
 def backups_of(history: HistoryReport) -> str:

@@ -63,7 +63,7 @@ def _lines(history: HistoryReport) -> Iterator[str]:
     yield f"revisions {history.first_revision} to {history.revision}, {history.rows} rows, {held} on disk"
     if gaps := merged(map(Gap._make, (*history.gaps, *history.imports))):
         yield f"lacks revisions {', '.join(f'{first} to {last}' for first, last in gaps)}"
-    yield f"{retention_of(history)}; `etcray up --history-retention-...` changes that"
+    yield f"{retention_of(history)}; `etcray config set history-retention-...` changes that"
     if history.redact:
         yield f"keeps no values under {', '.join(history.redact)} (--history-redact)"
     yield f"{behind} {history.source}".rstrip() + f", pid {history.process_id or '-'}, {state_of(history)}"

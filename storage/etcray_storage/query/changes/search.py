@@ -185,8 +185,9 @@ class Search:
         timeline = self._sources.run.timeline
         for gap, first_ms, end_ms in gaps:
             if gap.first <= 2:
-                whose = f" of {keys}" if (keys := self._sources.run.dropped) else ""
-                note = f"the history{whose} begins at revision {gap.last + 1}: earlier changes are missing"
+                keys = self._sources.run.dropped
+                begins = f"of {keys} is complete only from" if keys else "begins at"
+                note = f"the history {begins} revision {gap.last + 1}: earlier changes are missing"
             else:
                 note = f"revisions {gap.first} to {gap.last} are missing, except each key's last change"
             yield _Doubt("gap", gap.first, gap.last + 1, first_ms, end_ms, note)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 import pyarrow as pa
 
-from etcray_storage.history import erasures, horizons
+from etcray_storage.history import erasures, horizons, prefix_gaps
 from etcray_storage.history.rows import Gap, merged
 from etcray_storage.lineage import UnknownTime
 from etcray_storage.query.checking.preparing import Prepared
@@ -50,11 +50,16 @@ def with_horizons(run: Run, prepared: Prepared) -> Run:
         keys = intersection(keys, run.query.readable)
     begins = max((gap.last + 1 for gap in run.unknown if gap.first <= 2), default=0)
     known = horizons.combined(max, run.horizons, horizons.everywhere(begins))
+    if (readable := run.query.readable) is not None:  # the result names these prefixes
+        known = tuple(
+            one for one in known if intersection([(one.prefix, horizons.end_of(one.prefix))], readable)
+        )
     if not (later := tuple(one for one in horizons.within(known, keys) if one.revision > begins)):
         return run
     gaps = merged([Gap(1, horizons.latest(later) - 1), *run.gaps])
+    own = prefix_gaps.joined(prefix_gaps.before_horizons(known), prefix_gaps.of_all_keys(run.unknown))
     return msgspec.structs.replace(
-        run, gaps=gaps, horizons=known, dropped=horizons.named(later), forgets=True
+        run, gaps=gaps, horizons=known, dropped=horizons.named(later, known), prefix_gaps=own, forgets=True
     )
 
 

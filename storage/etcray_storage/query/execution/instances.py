@@ -125,6 +125,7 @@ class Instances:
             deletions=deletions,
             ancestors=run.lineage.ancestors,
             readable=run.query.readable,
+            prefix_gaps=run.prefix_gaps,
         )
         if run.query.readable is None:
             made = define(run.parts, request_files=run.request_files)

@@ -17,6 +17,7 @@ from etcray_storage.query.result_types import (
     LINEAGE,
     LOCAL_TIMES,
     PERMISSIONS,
+    PREFIX_GAPS,
     REVISION,
     SQL_TYPE,
     TIME_ZONE,
@@ -41,6 +42,7 @@ def metadata_of(run: Run, notes: Sequence[str], local_times: dict[str, str]) -> 
         TIME_ZONE: run.query.time_zone.encode(),
         LOCAL_TIMES: msgspec.json.encode(local_times),
         **({TIMELINE: msgspec.json.encode(run.timeline)} if run.timeline.suspects else {}),
+        **({PREFIX_GAPS: msgspec.json.encode(run.prefix_gaps)} if run.prefix_gaps else {}),
     }
 
 

@@ -25,7 +25,10 @@ def only_of(run: Run) -> str:
     """The end of a sentence about a gap that only some keys have."""
     if not run.dropped:
         return ""
-    return f". Retention has dropped old revisions of {run.dropped}; a query that selects other keys has more"
+    return (
+        f". Retention has dropped old revisions of {run.dropped}; a query that selects only keys with a "
+        "longer retention reaches further back"
+    )
 
 
 def explained(error: QueryFailedError, run: Run, dialect: Dialect, *, is_cancelled: bool) -> tuple[str, str]:

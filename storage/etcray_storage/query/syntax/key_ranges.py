@@ -74,19 +74,23 @@ def _filtered(source: Node) -> Iterator[Node]:
 
 
 class _Reader:
-    """One use of a table."""
+    """One use of a table. With `by_name`, it takes the column `name` for the key."""
 
-    def __init__(self, table: Node, parameters: QueryParameters) -> None:
+    def __init__(self, table: Node, parameters: QueryParameters, *, by_name: bool = False) -> None:
         self.table: Final = table
         self._name: Final = table_name(table)
         self._parameters: Final = parameters
+        self._by_name: Final = by_name
 
     def keys(self, condition: Node | None) -> Sequence[Interval]:
         found = self._of_arguments()
         if not condition or self.table["column_name_alias"] or self.table["sample"]:
             return found
         if self._name == "locks":
-            return [_SEMAPHORES, *map(_keys_of_locks, self._of(condition, 0).intervals)]
+            names = _Reader(self.table, self._parameters, by_name=True)._of(condition, 0).intervals
+            by_key = list(map(_keys_of_queues, self._of(condition, 0).intervals))
+            by_key += [_SEMAPHORES] if intersection(by_key, [_SEMAPHORES]) else []
+            return intersection([_SEMAPHORES, *map(_keys_of_locks, names)], by_key)
         return intersection(found, self._of(condition, 0).intervals) if self._name in _BY_KEY else found
 
     def _of_arguments(self) -> Sequence[Interval]:
@@ -138,7 +142,7 @@ class _Reader:
 
     def _column(self, node: Node) -> str:
         *qualifier, name = (part.lower() for part in node.get("column_names", [""]))
-        if self._name == "locks":  # its conditions select names, which `keys` turns into keys
+        if self._by_name:
             name = "key_text" if name == "name" else ""
         return str(name) if qualifier in ([], [self.table["alias"].lower() or self._name]) else ""
 
@@ -175,6 +179,14 @@ def _keys_of_locks(names: Interval) -> Interval:
     if end == start + b"\0":
         return start + b"/", start + b"0"
     return names if end == end_of(start) else ALL_KEYS[0]
+
+
+def _keys_of_queues(keys: Interval) -> Interval:
+    """A lock's key in this range waits for keys that have the same beginning, up to a slash."""
+    start, end = keys
+    beginnings = (start[: found.end()] for found in re.finditer(b"/", start))
+    prefix = max((one for one in beginnings if end and end <= end_of(one)), default=b"")
+    return prefix, end_of(prefix)
 
 
 def _cast(value: object, kind: str) -> str | bytes | None:

@@ -28,7 +28,7 @@ CATEGORIES: Final = {
     "leases": "of Leases",
     "endpoints": "that a controller made to Endpoints or EndpointSlices",
     "status": "of status or bookkeeping alone",
-    "initial": "from before the history began",
+    "initial": "that only give the values at which the kept history begins",
     "etcray": "of etcray's own keys, under /etcray/",
 }
 """The changes that are hidden unless `show` names them."""

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, TypeAlias
 import duckdb
 import pyarrow as pa
 
+from etcray_storage.history.prefix_gaps import PrefixGaps
 from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import Ancestor, UnknownTime
 from etcray_storage.protocol.own_keys import is_receipt_sql
@@ -61,6 +62,8 @@ class Contents(NamedTuple):
     """Where readers of the database find the files, if `directory` is only a temporary copy."""
     suspects: Sequence[Suspect] = ()
     ancestors: Sequence[Ancestor] = ()
+    prefix_gaps: PrefixGaps = ()
+    """Which keys lack which of the revisions in `gaps` and `left_out`; empty if all keys lack them."""
 
 
 def connect(contents: Contents, database: str = ":memory:", *, copies_rows: bool = False) -> Connection:
@@ -105,6 +108,7 @@ def _statements(contents: Contents, copies_rows: bool) -> Iterator[str]:
         unknown_times=contents.unknown_times,
         timeline=Timeline(tuple(contents.suspects)),
         ancestors=contents.ancestors,
+        prefix_gaps=contents.prefix_gaps,
     )
     if contents.left_out:
         first, last = contents.left_out[0]

@@ -12,7 +12,11 @@ on. They differ in three cases:
 - The turn came in a gap.
 - The user may not read all keys below `NAME/`.
 
-A waiter for a permit exchanges its key for a holder's key with the same lease, in one transaction.
+A waiter for a permit exchanges its key for a holder's key with the same lease, in one transaction. If a gap
+hides whether the two keys are one request, only the holder's gets a row.
+
+A row depends only on the gaps of the keys below its lock's or semaphore's prefix. The column `gap_set`
+numbers these gaps for the macros.
 
 A key has one value in the life of a lock, and that is empty or names a holder. Other keys of the same form
 are elections or registrations. They get no row, but locks wait for them.
@@ -23,6 +27,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from etcray_storage.history.prefix_gaps import PrefixGaps, joined, of_all_keys
 from etcray_storage.history.rows import Gap, merged
 from etcray_storage.lineage import Ancestor
 from etcray_storage.protocol import deadlines, lock_holders
@@ -86,16 +91,17 @@ _QUEUES: Final = f"""SELECT *,
 
 _LOCKS: Final = f"""SELECT CASE WHEN NOT is_erased THEN 'lock' END AS kind, try(decode(prefix[:-2])) AS name,
         holder, author, holder IS NOT NULL AS is_certain, key, key_text, lease, create_revision, gone,
-        deleted_at, lease_expired, create_revision AS request_revision, created_at AS requested_at,
+        deleted_at, lease_expired, gap_set, create_revision AS request_revision, created_at AS requested_at,
         CASE WHEN latest < gone THEN true
-            WHEN earliest > store.known_from(gone) OR earliest = gone AND NOT store.is_in_gap(gone) THEN false
+            WHEN earliest > store.known_from(gap_set, gone)
+                OR earliest = gone AND NOT store.is_in_gap(gap_set, gone) THEN false
             END AS is_acquired,
-        CASE WHEN earliest = latest AND (NOT store.is_in_gap(earliest) OR earliest = create_revision)
+        CASE WHEN earliest = latest AND (NOT store.is_in_gap(gap_set, earliest) OR earliest = create_revision)
             THEN earliest END AS turn,
         CASE WHEN earliest = create_revision THEN created_at ELSE last_contender.deleted_at END AS turn_at
     FROM (SELECT *, greatest(create_revision, last_contender.gone) AS earliest,
               CASE WHEN NOT store.is_readable(prefix) THEN {_NEVER}
-                  ELSE store.known_from(
+                  ELSE store.known_from(gap_set,
                       CASE WHEN holder IS NULL THEN greatest(create_revision, all_gone) ELSE earliest END)
                   END AS latest
           FROM queues JOIN (SELECT * EXCLUDE (lease) FROM puts WHERE role = 'lock')
@@ -104,7 +110,9 @@ _LOCKS: Final = f"""SELECT CASE WHEN NOT is_erased THEN 'lock' END AS kind, try(
 
 # A waiter of clients up to 3668e8d9 marked its turn with a second put.
 _APPLICANTS: Final = """SELECT *, store.is_readable(prefix) AS is_readable,
-        coalesce(second_put, gone) AS left_queue
+        coalesce(second_put, gone) AS left_queue,
+        CASE WHEN second_put IS NULL AND lease_expired IS NULL AND store.is_in_gap(gap_set, gone)
+            THEN store.known_from(gap_set, gone) END AS hidden_until
     FROM lives JOIN (SELECT * EXCLUDE (lease) FROM puts WHERE role <> 'lock' AND version = 1)
         USING (key, create_revision)
     LEFT JOIN (SELECT key, create_revision, main AS second_put FROM puts WHERE version = 2)
@@ -119,23 +127,24 @@ _PERMITS: Final = f"""SELECT 'permit' AS kind,
         replace(replace(split_part(decode(coalesce(h.prefix, w.prefix)), '/', 4), '%2F', '/'), '%25', '%')
             AS name,
         coalesce(c.holder, w.holder) AS holder, coalesce(h.author, w.author) AS author, true AS is_certain,
-        {_OF_LAST_KEY},
+        {_OF_LAST_KEY}, coalesce(h.gap_set, w.gap_set) AS gap_set,
         CASE WHEN w.key IS NOT NULL THEN w.create_revision
-            WHEN h.is_readable AND NOT store.is_in_gap(h.main) THEN h.main END AS request_revision,
+            WHEN h.is_readable AND NOT store.is_in_gap(h.gap_set, h.main) THEN h.main END AS request_revision,
         CASE WHEN w.key IS NOT NULL THEN w.created_at
             WHEN request_revision IS NOT NULL THEN h.created_at END AS requested_at,
         CASE WHEN h.key IS NOT NULL THEN true WHEN w.writes > 1 THEN NULL
-            WHEN w.gone = {_NEVER} OR w.is_readable AND NOT store.is_in_gap(w.gone) THEN false
+            WHEN w.gone = {_NEVER} OR w.is_readable AND NOT store.is_in_gap(w.gap_set, w.gone) THEN false
             END AS is_acquired,
         h.main AS turn, h.created_at AS turn_at
     FROM (FROM applicants WHERE role = 'holders') h
     LEFT JOIN (FROM puts WHERE role = 'clients') c
         ON c.prefix = h.prefix AND c.lease = h.lease AND c.main = h.main
-    FULL JOIN (FROM applicants WHERE role = 'waiters') w
-        ON w.prefix = h.prefix AND w.lease = h.lease AND w.left_queue = h.main
-            AND NOT store.is_in_gap(h.main)"""
+    FULL JOIN (FROM (FROM applicants WHERE role = 'waiters')
+               ANTI JOIN (SELECT prefix, lease, store.known_from(gap_set, main) AS hidden_until
+                          FROM puts WHERE role = 'holders') USING (prefix, lease, hidden_until)) w
+        ON w.prefix = h.prefix AND w.lease = h.lease AND w.left_queue = h.main"""
 
-_ENDED: Final = f"""SELECT *, gone <> {_NEVER} AND NOT store.is_in_gap(gone) AS has_known_end
+_ENDED: Final = f"""SELECT *, gone <> {_NEVER} AND NOT store.is_in_gap(gap_set, gone) AS has_known_end
     FROM (FROM lock_requests UNION ALL BY NAME FROM permit_requests)
     LEFT JOIN (SELECT key, main AS gone, store.user_of(author) AS deleter
                FROM {ROWS_BELOW} WHERE tombstone) USING (key, gone)"""
@@ -160,7 +169,7 @@ _COLUMNS: Final = f"""kind, name, holder->>'host' AS host, try_cast(holder->>'pi
 def statements(
     lifetimes: str,
     user: str,
-    gaps: Sequence[Gap],
+    gaps: PrefixGaps,
     ancestors: Sequence[Ancestor],
     readable: Sequence[tuple[bytes, bytes]] | None,
 ) -> list[str]:
@@ -168,26 +177,45 @@ def statements(
     row's `author`. `readable` are the key ranges of a user who may not read all keys."""
     skipped = (Gap(one.revision + 1, one.revision + one.bump - 1) for one in ancestors if one.bump > 1)
     return [
-        *_gap_macros(merged([*gaps, *skipped])),
+        *_gap_macros(joined(gaps, of_all_keys(list(skipped)))),
         f"CREATE MACRO store.user_of(author) AS {user}",
         f"CREATE MACRO store.is_readable(prefix) AS ({'true' if readable is None else _is_within(readable)})",
         f"""CREATE VIEW locks AS
-        WITH puts AS MATERIALIZED ({_PUTS}), keys_below AS MATERIALIZED ({_KEYS_BELOW}),
+        WITH puts AS MATERIALIZED (SELECT *, store.gap_set_of(prefix) AS gap_set FROM ({_PUTS})),
+            keys_below AS MATERIALIZED ({_KEYS_BELOW}),
             lives AS MATERIALIZED ({_LIVES.format(lifetimes=lifetimes)}), queues AS ({_QUEUES}),
             lock_requests AS ({_LOCKS}), applicants AS ({_APPLICANTS}), permit_requests AS ({_PERMITS})
         SELECT {_COLUMNS} FROM ({_ENDED}) AS ended""",
     ]
 
 
-def _gap_macros(gaps: Sequence[Gap]) -> list[str]:
+def _gap_macros(listed: PrefixGaps) -> list[str]:
     """The revision after a gap counts as a part of it, because the deletions that the gap hid are recorded
-    there. `known_from` returns that revision for one in a gap."""
-    within = {gap.last + 1: f"r BETWEEN {gap.first} AND {gap.last + 1}" for gap in gaps}
-    cases = "".join(f"WHEN {condition} THEN {after} " for after, condition in within.items())
-    return [
-        f"CREATE MACRO store.is_in_gap(r) AS ({' OR '.join(within.values()) or 'false'})",
-        f"CREATE MACRO store.known_from(r) AS {f'CASE {cases} ELSE r END' if cases else 'r'}",
+    there. `known_from` returns that revision for one in a gap. A lock whose keys may differ in their gaps
+    gets all gaps, which are the set 0."""
+    every = tuple(merged(gap for _, gaps in listed for gap in gaps))
+    sets = list(dict.fromkeys([every, *(tuple(gaps) for _, gaps in listed)]))
+    divided = {prefix[:end] for prefix, _ in listed for end in range(len(prefix))}
+    choices = [(f"prefix = {_blob(one)}", 0) for one in sorted(divided) if one.endswith(b"/")]
+    choices += [
+        (f"prefix[:{len(one)}] = {_blob(one)}", sets.index(tuple(gaps))) for one, gaps in listed[:0:-1]
     ]
+    ends = [
+        (f"gap_set = {number} AND r BETWEEN {gap.first} AND {gap.last + 1}", gap.last + 1)
+        for number, gaps in enumerate(sets)
+        for gap in gaps
+    ]
+    within = " OR ".join(condition for condition, _ in ends) or "false"
+    return [
+        f"CREATE MACRO store.gap_set_of(prefix) AS {_case(choices, str(sets.index(tuple(listed[0][1]))))}",
+        f"CREATE MACRO store.is_in_gap(gap_set, r) AS ({within})",
+        f"CREATE MACRO store.known_from(gap_set, r) AS {_case(ends, 'r')}",
+    ]
+
+
+def _case(choices: Sequence[tuple[str, int]], otherwise: str) -> str:
+    cases = "".join(f"WHEN {condition} THEN {number} " for condition, number in choices)
+    return f"CASE {cases} ELSE {otherwise} END" if cases else otherwise
 
 
 def _is_within(ranges: Sequence[tuple[bytes, bytes]]) -> str:

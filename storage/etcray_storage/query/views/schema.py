@@ -34,6 +34,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from etcray_storage.history.parts import KEY_TEXT, quoted_list
+from etcray_storage.history.prefix_gaps import PrefixGaps, of_all_keys
 from etcray_storage.history.rows import HIDDEN, LOST_DELETION_SUB, ROWS_SCHEMA, Gap
 from etcray_storage.kubernetes import MAGIC, identity_json, object_json
 from etcray_storage.lineage import DROPPED_VALUE, Ancestor, UnknownTime
@@ -240,6 +241,7 @@ def statements(
     deletions: Deletions | None = None,
     ancestors: Sequence[Ancestor] = (),
     readable: Sequence[tuple[bytes, bytes]] | None = None,
+    prefix_gaps: PrefixGaps = (),
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
@@ -251,7 +253,8 @@ def statements(
     `history_with_previous` and `kubernetes_history` have only the changes that the relation `store.pairs`
     lists. With `deletions`, `history_with_previous` and `lifetimes` may lack the rows that are not about such
     a deletion. See `narrowing` for both. The revisions that the restores of `ancestors` skipped have no
-    state. `readable` are the key ranges of a user who may not read all rows."""
+    state. `readable` are the key ranges of a user who may not read all rows. `prefix_gaps` are given
+    if only some keys have all of the `gaps`."""
     identity = "decoded" if exported else "identify_kubernetes(value)"
     pairs = _LISTED_PAIRS if has_pairs else _pairs(deletions=deletions)
     with_both = partial(with_values, value="main", before_value="before_main")
@@ -285,7 +288,7 @@ def statements(
     chosen = [statement for name, statement in made.items() if name in wanted]
     if "locks" in names:
         lives = _LIFETIMES.format(rows=lock_view.ROWS_BELOW)
-        chosen += lock_view.statements(lives, _USER, gaps, ancestors, readable)
+        chosen += lock_view.statements(lives, _USER, prefix_gaps or of_all_keys(gaps), ancestors, readable)
     if any("store.value_json" in statement for statement in chosen):
         decoded = "decoded" if exported else "decode_kubernetes(value, main)"
         chosen.insert(0, _json_macro("value_json", "value, main, decoded", decoded))
