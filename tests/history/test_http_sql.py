@@ -157,7 +157,7 @@ def test_files_come_as_the_command_line_writes_them(gateway: ServingGateway) -> 
         ({"query": "SELECT ?"}, 400, "invalid"),
         ({"query": "DELETE FROM history"}, 400, "refused"),
         ({"query": "SELECT * FROM read_csv('/etc/passwd')"}, 400, "refused"),
-        ({"query": ENDLESS, "timeout_ms": 200}, 408, "timeout"),
+        ({"query": ENDLESS, "timeout_ms": 200}, 422, "timeout"),
         ({"query": "SELECT * FROM range(100)", "rows_max": 10}, 413, "too_many_rows"),
         (b" " * (SQL_BODY_BYTES_MAX + 1), 413, "invalid"),
     ],
@@ -176,6 +176,7 @@ def test_only_post_is_known(gateway: ServingGateway) -> None:
     connection.request("GET", "/sql")
     response = connection.getresponse()
     assert (response.status, response.headers["allow"]) == (405, "POST")
+    assert response.headers["cache-control"] == "no-store"
     connection.close()
 
 

@@ -55,13 +55,14 @@ _STATUSES: Final = {
     401: Code.UNAUTHENTICATED,
     403: Code.PERMISSION_DENIED,
     404: Code.UNIMPLEMENTED,
-    408: Code.DEADLINE_EXCEEDED,
     413: Code.RESOURCE_EXHAUSTED,
+    422: Code.DEADLINE_EXCEEDED,
     429: Code.RESOURCE_EXHAUSTED,
     499: Code.CANCELED,
     500: Code.INTERNAL,
     501: Code.UNIMPLEMENTED,
     503: Code.UNAVAILABLE,
+    504: Code.DEADLINE_EXCEEDED,
 }
 _LOGIN: Final = "/etcdserverpb.Auth/Authenticate"
 _MESSAGES: Final = {path: method.request for path, method in METHODS.items() if method.rpc.names_keys}

@@ -1,9 +1,17 @@
-"""Routes the HTTP requests that are not gRPC."""
+"""Routes the HTTP requests that are not gRPC.
+
+Browsers and proxies act on a status by themselves, so etcray's own routes keep these rules. No answer has
+status 408, which browsers repeat without end. 503 and 504, which proxies may repeat, mean that nothing was
+changed. A 401 has no `WWW-Authenticate`, which would open the browser's login prompt. No answer may be
+cached, except the console's files.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 from urllib.parse import urlsplit
+
+import msgspec
 
 from etcray.gateway.addon_interfaces import FindPage
 from etcray.gateway.grpc.router import PlainHandler
@@ -43,6 +51,12 @@ class HttpRoutes:
             return HttpResponse(200, "", b"")
         if request.target.startswith(_JSON_API) and not self._only_added:
             return await self.json_api(request)
+        response = await self._answer(request)
+        if any(name == "cache-control" for name, _ in response.headers):
+            return response
+        return msgspec.structs.replace(response, headers=(*response.headers, ("cache-control", "no-store")))
+
+    async def _answer(self, request: HttpRequest) -> HttpResponse:
         path = urlsplit(request.target).path
         found = self._handlers.get(path) or self._handlers.get(path[: path.find("/", 1) + 1])
         if found is None:

@@ -47,7 +47,7 @@ _STATUSES: Final = {
     "invalid": HTTPStatus.BAD_REQUEST,
     "refused": HTTPStatus.BAD_REQUEST,
     "retention": HTTPStatus.BAD_REQUEST,
-    "timeout": HTTPStatus.REQUEST_TIMEOUT,
+    "timeout": HTTPStatus.UNPROCESSABLE_ENTITY,  # browsers repeat a request after 408, and proxies after 504
     "too_many_rows": HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
     "out_of_memory": HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
     "busy": HTTPStatus.TOO_MANY_REQUESTS,
