@@ -75,10 +75,14 @@ def test_an_inserted_or_removed_item_is_one_change(item):
         (b"[1.00000000000000001]", b"[1.0]", ["[0]: 1.00000000000000001 → 1.0"]),
         (b"queued", b"done", ['"queued" → "done"']),
         (None, b"queued", ['+ "queued"']),
+        (b"1", b"true", ["1 → true"]),
+        (b"1", b'"1"', ['1 → "1"']),
+        (b"01", b"-1.50", ['"01" → -1.50']),
+        (b"a", b'"a"', [r'"a" → "\"a\""']),
         (b"\xff", b"\xfe\xff", ["1 bytes → 2 bytes"]),
         (b"[" * 100_000, b"[" * 100_000, []),
     ],
-    ids=range(10),
+    ids=range(14),
 )  # fmt: skip
 def test_how_a_change_reads(old, new, expected):
     assert lines_of(old, new) == expected

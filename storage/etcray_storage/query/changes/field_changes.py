@@ -44,6 +44,9 @@ IDENTIFIERS: Final = (
 _STATUS: Final = re.compile(r"status($|[.\[])")
 _PLAIN_NAME: Final = re.compile(r"[A-Za-z_][\w-]*")
 _PLAIN_IDENTIFIER: Final = re.compile(r"[\w./:-]+")
+_SCALAR: Final = re.compile(
+    r'true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?|"([^"\\\x00-\x1f]|\\[^\x00-\x1f])*+"'
+)
 _ABSENT: Final = object()
 _encode: Final = msgspec.json.Encoder(order="sorted").encode
 _Difference = tuple[str, str, Any, Any]
@@ -90,7 +93,17 @@ def compare(
     except UnicodeDecodeError:
         sizes = [None if one is None else f"{len(one):,} bytes" for one in (old, new)]
         return Compared([Field("", _change(old is None, new is None), sizes[0], sizes[1])], 0, False)
-    return _compared([("", _change(old is None, new is None), texts[0], texts[1])], False, whole)
+    before, after = _as_stored(texts[0], texts[1]), _as_stored(texts[1], texts[0])
+    return _compared([("", _change(old is None, new is None), before, after)], False, whole)
+
+
+def _as_stored(text: Any, other: Any) -> Any:
+    """A JSON number, string or constant gets no further quotes, unless it would then read like the other
+    value, or that is shown as lines."""
+    if text is _ABSENT or not _SCALAR.fullmatch(text):
+        return text
+    is_plain = other is not _ABSENT and not _SCALAR.fullmatch(other)
+    return text if is_plain and ("\n" in other or _text(other) == text) else msgspec.Raw(text)
 
 
 def side_by_side(old: str, new: str) -> list[str | tuple[Cell, Cell]]:
