@@ -215,3 +215,39 @@ def test_a_query_is_saved_again_and_its_draft_is_kept(page: Page, client: Client
     page.wait_for_text("SELECT 'theirs'", "dialog")
     page.click("dialog button", "Save")
     wait_for(lambda: client.get(f"{QUERIES}again").text == "SELECT 3")
+
+
+def test_an_action_right_after_a_save_has_the_new_value(page: Page, client: Client) -> None:
+    page.run("void (window.WebSocket = class { close() {} })")  # no watch reports the write
+    edit(page, client, "/again", "old", "new")
+    compare(page)
+    page.click("dialog button", "Save")
+    page.click("button", "Edit")
+    wait_for_editor(page, "new")
+    page.click("dialog button", "Cancel")
+    page.click("button", "Delete")
+    page.click("dialog button", "Delete")
+    page.wait_for_text("There is no such key now")
+
+
+def test_a_json_scalar_is_broken_only_after_a_warning(page: Page, client: Client) -> None:
+    for key, old, new, is_broken in (
+        ("/flag", "true", "False", True),
+        ("/name", '"a"', "b", True),
+        ("/number", "1", "null", False),
+    ):
+        edit(page, client, key, old, new)
+        compare(page)
+        assert ("not valid JSON" in page.text("dialog")) == is_broken
+        page.click("dialog button", "Save anyway" if is_broken else "Save")
+        wait_for_no_dialog(page)
+
+
+def test_a_completion_is_undone(page: Page) -> None:
+    page.go(f"{page.address}#/sql")
+    page.type("SELECT value_t", "textarea")
+    page.wait_for_text("value_text", ".completion")
+    page.press("Tab")
+    wait_for_editor(page, "SELECT value_text")
+    page.press("Control+z")
+    wait_for_editor(page, "SELECT value_t")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import msgspec
 import pytest
 
 from etcray import Client
@@ -93,3 +94,41 @@ def test_a_slow_query_is_cancelled(page: Page) -> None:
     page.wait_for_text('syntax error at or near "SELEC"')
     ask(page, "SELECT 40 + 2 AS answer")
     page.wait_for_text("42", ".grid")
+
+
+def test_a_query_that_times_out_is_sent_once(
+    page: Page, cluster: ServedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sent = []
+    query = cluster.server.sql.query
+
+    async def with_short_limit(by, request):
+        if request.sql == ENDLESS:
+            sent.append(request)
+            request = msgspec.structs.replace(request, timeout_ms=100)
+        return await query(by, request)
+
+    monkeypatch.setattr(cluster.server.sql, "query", with_short_limit)
+    page.wait_for_text("history_of(key)")  # a browser repeats a request only on a connection that it has used
+    ask(page, ENDLESS)
+    page.wait_for_text("the query timed out", ".outcome")
+    assert len(sent) == 1
+
+
+def test_a_query_that_a_proxy_gives_up_on_is_not_sent_for_ever(page: Page) -> None:
+    page.wait_for_text("history_of(key)")
+    page.run("""((real, now) => { window.fetch = async (address, options) => {
+        if (!String(address).endsWith("/sql")) return real(address, options);
+        const late = now() + 25_000;
+        Date.now = () => late;
+        return new Response("upstream timed out", { status: 504 });
+    }; })(window.fetch, Date.now)""")
+    ask(page, "SELECT 1")
+    page.wait_for_text("upstream timed out", ".outcome")
+
+
+def test_a_narrow_window_has_the_tables_below_the_query(page: Page) -> None:
+    page.wait_for_text("history_of(key)")
+    page.resize(800, 600)
+    edge = "document.querySelector('{}').getBoundingClientRect().{}"
+    assert page.run(edge.format(".examples", "bottom")) <= page.run(edge.format(".sources", "top"))

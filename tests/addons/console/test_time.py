@@ -163,6 +163,12 @@ def test_a_secret_is_masked_until_it_is_asked_for(page: Page, cluster: ServedClu
         page.go(f"{page.address}#/{view}")
         page.wait_for_text(text, place)
         assert not reveals(page.text("body")), view
+    page.click(".past-value summary")
+    page.wait_for_text("password", ".past-value pre")
+    assert not reveals(page.text("body"))
+    assert page.run("[...document.querySelectorAll('.past-value button')].map((b) => b.innerText)") == [
+        "Masked"
+    ]
     page.click("input[name=secrets]")
     page.wait_for_text("aHVudGVyMg==", ".difference")
 

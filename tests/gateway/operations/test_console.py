@@ -66,3 +66,19 @@ def test_what_cannot_be_is_said_before(page: Page, supervisor: PlanningSuperviso
     page.click("dialog button", "Add it")
     page.wait_for_text("Add a member: done.")
     assert supervisor.goals == [Add("fresh")]
+
+
+@pytest.mark.slow
+def test_the_button_stays_in_place_while_a_preview_loads(page: Page, supervisor: PlanningSupervisor) -> None:
+    """Pressing the button takes the focus from the name, which starts a preview before the click ends."""
+    page.click("button", "Add a member")
+    page.wait_for_text("is added as a learner", "dialog")
+    page.type("fresh", "dialog input")
+    before, loading = page.run("""(() => {
+        const button = document.querySelector("dialog button.primary");
+        const top = button.getBoundingClientRect().top;
+        button.focus();
+        const isLoading = document.querySelector("dialog").innerText.includes("Planning");
+        return [top, isLoading && button.getBoundingClientRect().top];
+    })()""")
+    assert before == loading

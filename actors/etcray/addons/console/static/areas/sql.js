@@ -21,6 +21,8 @@ import { tables } from "./sql/schema.js";
 const ROWS_MAX = 200_000;
 /** A download is not parsed by the page, so it may have more rows. */
 const FILE_ROWS_MAX = 1_000_000;
+/** The query itself may be why a proxy or the history gives up, so it is not sent again for longer than this. */
+const REPEAT_MS_MAX = 20_000;
 const FORBIDDEN = 403;
 /** The editor's state in `sessionStorage`, so that it survives a reload and a visit to another area. */
 const DRAFT = "etcray.draft";
@@ -76,8 +78,9 @@ export function open(place, signal) {
     if (hasEdit() && !(await mayDiscard())) {
       return;
     }
-    opened = saved;
-    editor.text.value = query;
+    // The list may not show the user's last save yet.
+    opened = saved && opened?.name === saved.name && opened.revision > saved.revision ? opened : saved;
+    editor.text.value = opened?.query ?? query;
     run();
   }
 
@@ -98,7 +101,7 @@ export function open(place, signal) {
     stop.hidden = false;
     outcome.setAttribute("aria-busy", "true");
     try {
-      const answer = await sql(query, [], { signal: own.signal, rows_max: ROWS_MAX });
+      const answer = await sql(query, [], { signal: own.signal, rows_max: ROWS_MAX, repeatMs: REPEAT_MS_MAX });
       state.textContent = summary(answer);
       fill(outcome, showAnswer(query, answer));
     } catch (error) {

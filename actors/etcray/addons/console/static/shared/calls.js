@@ -34,14 +34,14 @@ export async function call(path, request = {}, signal) {
 /**
  * @param {string} query
  * @param {any[] | Record<string, any>} [parameters] For `?`, or for names such as `$key`. Bytes are `{ base64: … }`.
- * @param {{ signal?: AbortSignal, stale?: boolean, rows_max?: number, timeout_ms?: number }} [options] `stale`: do
- *   not wait for the newest revision.
+ * @param {{ signal?: AbortSignal, stale?: boolean, rows_max?: number, timeout_ms?: number, repeatMs?: number }} [options]
+ *   `stale`: do not wait for the newest revision. `repeatMs`: as for `post`.
  * @returns {Promise<SqlAnswer>}
  */
-export async function sql(query, parameters = [], { signal, ...options } = {}) {
+export async function sql(query, parameters = [], { signal, repeatMs, ...options } = {}) {
   const time_zone = Intl.DateTimeFormat().resolvedOptions().timeZone ?? "UTC";
   const body = JSON.stringify({ query, parameters, time_zone, ...options });
-  const response = await post("sql", body, { signal, isRepeated: Boolean(signal) });
+  const response = await post("sql", body, { signal, isRepeated: Boolean(signal), repeatMs });
   return response.json();
 }
 
@@ -55,10 +55,12 @@ const PASSING = new Set([0, 502, 503, 504]);
  * Throws `CallError`.
  * @param {string} path
  * @param {BodyInit | null} body
- * @param {{ signal?: AbortSignal, headers?: Record<string, string>, isRepeated?: boolean }} [options]
+ * @param {{ signal?: AbortSignal, headers?: Record<string, string>, isRepeated?: boolean, repeatMs?: number }} [options]
+ *   `repeatMs`: a failure that comes later than this after the first attempt is final.
  * @returns {Promise<Response>}
  */
-export async function post(path, body, { signal, headers = {}, isRepeated = false } = {}) {
+export async function post(path, body, { signal, headers = {}, isRepeated = false, repeatMs = Infinity } = {}) {
+  const began = Date.now();
   for (let wait = AGAIN_MS; ; wait = Math.min(wait * 2, AGAIN_MS_MAX)) {
     const used = token();
     const answer = await send(path, body, headers, used, signal);
@@ -68,7 +70,7 @@ export async function post(path, body, { signal, headers = {}, isRepeated = fals
     }
     if (needsLogin(answer)) {
       await logIn(used, signal);
-    } else if (isRepeated && PASSING.has(answer.status)) {
+    } else if (isRepeated && PASSING.has(answer.status) && Date.now() - began < repeatMs) {
       trouble("calls", waitingFor(answer.message));
       await new Promise((resolve) => setTimeout(resolve, wait));
       if (signal?.aborted) {

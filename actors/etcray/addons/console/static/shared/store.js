@@ -74,7 +74,7 @@ export function isInDoubt(key) {
 
 /**
  * Write a key, unless it has changed since it was read. Throws `ChangedError`, or `UnknownOutcomeError`, after which
- * the call can be repeated.
+ * the call can be repeated. A deadline that has passed is refused, because writing it would delete the key.
  * @param {Base64} key
  * @param {Base64} value
  * @param {number} mod_revision The revision that was read; 0 if there was no such key.
@@ -82,6 +82,10 @@ export function isInDoubt(key) {
  * @returns {Promise<number>} The key's new `mod_revision`.
  */
 export async function write(key, value, mod_revision, lease) {
+  if (lease !== undefined && (await hasPassed(lease))) {
+    const doubt = isInDoubt(key) ? " Your earlier save, which was not confirmed, may have taken effect." : "";
+    throw new Error(`Not saved: the TTL of this version has ended, so writing it would delete the key.${doubt}`);
+  }
   const put = mod_revision && lease === undefined ? { key, value, ignore_lease: true } : { key, value, lease };
   try {
     const revision = await guarded(key, mod_revision, { request_put: put }, "The value may have been written");
@@ -147,9 +151,15 @@ export function deadlineOf(lease) {
   return ms >= 0n && ms < DEADLINES ? Number(ms) : null;
 }
 
-/** Whether a deadline has passed, by the cluster's clock. @param {string} lease @param {AbortSignal} signal */
-export async function hasPassed(lease, signal) {
-  return Number((await call("lease/timetolive", { ID: lease }, signal)).TTL ?? 0) < 0;
+/** Whether this is a deadline that has passed, by the cluster's clock. @param {string} lease */
+export async function hasPassed(lease) {
+  if (deadlineOf(lease) === null) {
+    return false;
+  }
+  const { TTL = 0 } = await call("lease/timetolive", { ID: lease }, AbortSignal.timeout(WRITE_MS_MAX)).catch((error) => {
+    throw new Error(`The TTL of this version could not be checked: ${textOf(error)}`);
+  });
+  return Number(TTL) < 0;
 }
 
 /** A new lease. @param {number} seconds @returns {Promise<string>} */

@@ -22,7 +22,7 @@ const WORDS = {
 /** @param {ChangeRequest} wanted */
 export async function changeMembers(wanted) {
   const { title, action } = WORDS[wanted.change](wanted.member ?? "");
-  const steps = element("div", { role: "status" });
+  const steps = element("div", { class: "forecast", role: "status", tabindex: "0" });
   const progress = element("p", { class: "quiet", role: "status" });
   const name = element("input", { placeholder: "generated if empty", maxlength: 63, onchange: showForecast });
   const learner = element("input", { type: "checkbox", onchange: showForecast });
@@ -39,20 +39,22 @@ export async function changeMembers(wanted) {
     };
   }
 
+  /** Each forecast has an element of its own, so that a late answer does not replace a newer one. */
   async function showForecast() {
-    fill(steps, element("p", { class: "quiet" }, "Planning…"));
+    const place = element("div", {}, element("p", { class: "quiet" }, "Planning…"));
+    fill(steps, place);
     try {
       const response = await post("cluster/changes", JSON.stringify({ ...asked(), dry_run: true }));
       const forecast = await response.json();
       const isNothing = !forecast.steps.length && !forecast.refusal;
       fill(
-        steps,
+        place,
+        forecast.refusal && element("p", { class: "notice bad" }, `Not possible: ${forecast.refusal}.`),
         element("h3", {}, isNothing ? "Nothing would change." : "Planned steps"),
         element("ol", { class: "steps" }, forecast.steps.map((/** @type {string} */ step) => element("li", {}, step))),
-        forecast.refusal && element("p", { class: "notice bad" }, `Not possible: ${forecast.refusal}.`),
       );
     } catch (error) {
-      fill(steps, showError(error));
+      fill(place, showError(error));
     }
   }
 

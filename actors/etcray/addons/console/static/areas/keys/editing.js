@@ -5,8 +5,9 @@ import { fromBytes, fromText, nameOf, toBytes, toParameter, toText } from "../..
 import { dialog, showError, tell, textOf } from "../../shared/components.js";
 import { showDifference } from "../../shared/comparison.js";
 import { element, fill, go } from "../../shared/dom.js";
+import { time } from "../../shared/format.js";
 import { UnknownOutcomeError } from "../../shared/gateway.js";
-import { ChangedError, dropLease, grantLease, isInDoubt, remove, write } from "../../shared/store.js";
+import { ChangedError, deadlineOf, dropLease, grantLease, isInDoubt, remove, write } from "../../shared/store.js";
 
 /** @import { Base64 } from "../../shared/bytes.js" */
 /** @import { Pair } from "../../shared/store.js" */
@@ -62,14 +63,14 @@ function jsonError(text) {
 }
 
 /**
- * A warning if the new value is not JSON although it is meant to be: the old one is a JSON object or array, or there is
- * no old one and the new one begins like JSON. Else false.
+ * A warning if the new value is not JSON although it is meant to be: the old one is JSON, or there is no old one and
+ * the new one begins like JSON or is one of Python's constants. Else false.
  * @param {Base64} before
  * @param {Base64} after
  */
 function jsonWarning(before, after) {
   const [old, text] = [toText(before), toText(after)];
-  const isMeant = old ? /^\s*[{[]/.test(old) && !jsonError(old) : /^\s*(\{|\[\s*["{[])/.test(text ?? "");
+  const isMeant = old ? !jsonError(old) : /^\s*(\{|\[\s*["{[]|(True|False|None)\s*$)/.test(text ?? "");
   const error = isMeant && jsonError(text);
   return error ? element("p", { class: "notice warn", role: "alert" }, `The new value is not valid JSON: ${error}`) : false;
 }
@@ -88,7 +89,7 @@ export async function editValue(pair) {
       return;
     }
     const outcome = await confirmWrite(known, editor.read(), `Save ${nameOf(pair.key)}`, { hasEditor: true });
-    if (outcome.isSaved) {
+    if (outcome.revision) {
       return;
     }
     known = outcome.known;
@@ -105,40 +106,85 @@ function showCurrent({ value, mod_revision }) {
 }
 
 /**
- * Show what would change, and write it if the user confirms.
+ * Show what would change, and write a past version again if the user confirms.
  * @param {Pair} pair The pair as it was read.
- * @param {Base64} value
+ * @param {{ value: Base64, lease: string }} past
  * @param {string} title
- * @param {string} [lease] If omitted, the key keeps its lease or deadline.
+ * @returns {Promise<number>} The revision of the write; 0 if the user cancelled.
  */
-export async function saveValue(pair, value, title, lease) {
-  await confirmWrite(pair, value, title, { lease });
+export async function restoreValue(pair, past, title) {
+  return (await confirmWrite(pair, past.value, title, { pastLease: past.lease })).revision;
+}
+
+/** @param {string} lease */
+const isOrdinary = (lease) => lease !== "0" && deadlineOf(lease) === null;
+
+/**
+ * The lease field of a write; undefined if the key keeps what it has. A deadline belongs to its version. An ordinary
+ * lease belongs to a running program, so a restore neither removes nor adds one.
+ * @param {Pair} known
+ * @param {string} [pastLease] That of the version that is restored.
+ */
+function leaseToWrite(known, pastLease) {
+  if (pastLease === undefined || isOrdinary(known.lease)) {
+    return undefined;
+  }
+  return isOrdinary(pastLease) ? "0" : pastLease;
+}
+
+/** @param {string} lease */
+function expiryOf(lease) {
+  const deadline = deadlineOf(lease);
+  if (deadline !== null) {
+    return ["at ", time(new Date(deadline))];
+  }
+  return [lease === "0" ? "never" : `with the lease ${BigInt(lease).toString(16)}`];
+}
+
+/** When the key will expire, and how that differs from now and from the restored version. @param {Pair} known @param {string} [pastLease] */
+function showExpiry(known, pastLease) {
+  const next = leaseToWrite(known, pastLease) ?? known.lease;
+  const isChanged = known.mod_revision > 0 && next !== known.lease;
+  const isUnlikePast = pastLease !== undefined && pastLease !== next;
+  if (next === "0" && !isChanged && !isUnlikePast) {
+    return false;
+  }
+  return element(
+    "p",
+    { class: next === known.lease && !isUnlikePast ? "notice expiry" : "notice warn expiry" },
+    isChanged && ["Expiry now: ", ...expiryOf(known.lease), ". "],
+    ["Expiry after saving: ", ...expiryOf(next), "."],
+    isUnlikePast && [" Expiry of that version: ", ...expiryOf(pastLease), "."],
+  );
 }
 
 /**
- * After a concurrent write, this compares with that value, and returns it as `known`.
+ * After a concurrent write, this compares with that value, and returns it as `known`. `revision` is 0 unless it saved.
  * @param {Pair} pair
  * @param {Base64} value
  * @param {string} title
- * @param {{ lease?: string, hasEditor?: boolean }} options
+ * @param {{ pastLease?: string, hasEditor?: boolean }} options
  */
-async function confirmWrite(pair, value, title, { lease, hasEditor }) {
+async function confirmWrite(pair, value, title, { pastLease, hasEditor }) {
   let known = pair;
+  let revision = 0;
+  const notices = element("div", { class: "notices" });
   const comparison = element("div", { class: "comparison" });
   const compare = async () => {
     const now = known.mod_revision ? `now, revision ${known.mod_revision}` : "now: no such key";
+    fill(notices, jsonWarning(known.value, value) || jsonWarning(pair.value, value), showExpiry(known, pastLease));
     fill(comparison, await showDifference(shownAs(known.value), shownAs(value), [now, "new"]).catch(showError));
   };
   await compare();
   const run = async () => {
     try {
-      await write(known.key, value, known.mod_revision, lease);
+      revision = await write(known.key, value, known.mod_revision, leaseToWrite(known, pastLease));
     } catch (error) {
       if (error instanceof ChangedError) {
-        known = error.pair ?? { ...known, value: "", mod_revision: 0 };
+        known = error.pair ?? { ...known, value: "", mod_revision: 0, lease: "0" };
         await compare();
         if (!error.pair) {
-          throw new Error(`The key was deleted or has expired meanwhile. Save again to create it${lease ? "" : ", without a lease or TTL"}.`);
+          throw new Error(`The key was deleted or has expired meanwhile. Save again to create it${pastLease ? "" : ", without a lease or TTL"}.`);
         }
         const choice = `Save again to overwrite it${hasEditor ? ", or go back to merge" : ""}.`;
         const cause = error.mayBeOwn ? "The key has the value of your earlier save, which was not confirmed" : "The key was modified concurrently";
@@ -147,13 +193,12 @@ async function confirmWrite(pair, value, title, { lease, hasEditor }) {
       throw error;
     }
   };
-  const warning = jsonWarning(pair.value, value);
-  const action = warning ? "Save anyway" : "Save";
-  const isSaved = await dialog(title, [warning, comparison], { action, run, isWide: true, isDangerous: Boolean(warning), hasEditor });
-  if (isSaved) {
+  const isDangerous = Boolean(jsonWarning(pair.value, value));
+  const action = isDangerous ? "Save anyway" : "Save";
+  if (await dialog(title, [notices, comparison], { action, run, isWide: true, isDangerous, hasEditor })) {
     tell("Saved.");
   }
-  return { isSaved, known };
+  return { revision, known };
 }
 
 /** The key is the text that is typed, whatever it looks like. @param {string} prefix */

@@ -1,13 +1,14 @@
 /**
  * One key: its value in several formats, its metadata, and its actions.
  */
-import { nameOf, toBytes, toParameter, toText } from "../../shared/bytes.js";
+import { nameOf, toBytes, toParameter } from "../../shared/bytes.js";
 import { sql } from "../../shared/calls.js";
-import { backLink, breakable, button, copy, showError } from "../../shared/components.js";
+import { backLink, breakable, button, showError } from "../../shared/components.js";
 import { addressOf, element, fill } from "../../shared/dom.js";
 import { bytes, count, several, time } from "../../shared/format.js";
 import { mayWrite } from "../../shared/permissions.js";
 import { deadlineOf, readPair } from "../../shared/store.js";
+import { copyButton, showValue } from "../../shared/value.js";
 import { viewsOf } from "../../shared/views.js";
 import { follow } from "../../shared/watches.js";
 import { showLate } from "../time/changes.js";
@@ -18,35 +19,64 @@ import { remainingOf } from "./leases.js";
 /** @import { Pair } from "../../shared/store.js" */
 /** @import { View } from "../../shared/views.js" */
 
-/** Browsers need seconds to break a megabyte into lines. */
-const CHARACTERS_MAX = 100_000;
-
-/** The format that the user chose last. It also applies to the next key that supports it. */
-let preferred = "";
-
 /** Follow a key until the signal is aborted. @param {HTMLElement} place @param {Base64} key @param {AbortSignal} signal */
 export async function showKey(place, key, signal) {
   const content = element("div", { class: "content" });
   fill(place, backLink(), element("h2", { class: "mono" }, breakable(nameOf(key))), content);
   /** @type {boolean | undefined} */
   let isWritable;
-  try {
-    await follow(
-      async () => {
-        const { pair, revision } = await readPair(key, signal);
-        isWritable ??= await mayWrite(key, signal); // after the first read, which may have asked for a login
-        const views = pair ? await viewsOf(pair.value, pair.mod_revision, signal) : [];
-        fill(content, pair ? showPair(pair, views, isWritable, signal) : showNothing(key));
-        return revision;
-      },
-      () => [{ key }],
-      signal,
+  /** @type {{ pair: Pair | null, revision: number } | undefined} */
+  let shown;
+  /** @type {Promise<unknown>} */
+  let rereading = Promise.resolve();
+
+  async function read() {
+    const found = await readPair(key, signal);
+    const { pair, revision } = found;
+    isWritable ??= await mayWrite(key, signal); // after the first read, which may have asked for a login
+    const views = pair ? await viewsOf(pair.value, pair.mod_revision, signal) : [];
+    if (!shown || (revision >= shown.revision && pair?.mod_revision !== shown.pair?.mod_revision)) {
+      shown = found;
+      fill(content, pair ? [...showPair(pair, views, signal), showActions(isWritable)] : showNothing(key));
+    }
+    return revision;
+  }
+
+  /** The pair on the screen, once that shows the user's last write. */
+  async function current() {
+    await rereading;
+    if (!shown?.pair) {
+      throw new Error("There is no such key now.");
+    }
+    return shown.pair;
+  }
+
+  /** The watch reports a write only after a pause, so the key is read again at once. @param {(pair: Pair) => Promise<void>} action */
+  async function change(action) {
+    await action(await current());
+    rereading = read().catch(failed);
+  }
+
+  /** @param {boolean} mayChange */
+  function showActions(mayChange) {
+    return element(
+      "div",
+      { class: "buttons" },
+      mayChange && button("Edit", () => change(editValue), { class: "primary" }),
+      copyButton(async () => (await current()).value),
+      mayChange ? button("Delete", () => change(deleteKey)) : element("span", { class: "quiet" }, "You have read-only access."),
     );
-  } catch (error) {
+  }
+
+  /** @param {unknown} error */
+  function failed(error) {
     if (!signal.aborted) {
+      shown = undefined;
       fill(content, showError(error));
     }
   }
+
+  await follow(read, () => [{ key }], signal).catch(failed);
 }
 
 /** @param {Base64} key */
@@ -55,8 +85,8 @@ function showNothing(key) {
   return element("p", { class: "notice" }, "There is no such key now. If there was one, see ", versions, ".");
 }
 
-/** @param {Pair} pair @param {View[]} views @param {boolean} isWritable @param {AbortSignal} signal */
-function showPair(pair, views, isWritable, signal) {
+/** @param {Pair} pair @param {View[]} views @param {AbortSignal} signal */
+function showPair(pair, views, signal) {
   const when = element("span");
   const deadline = deadlineOf(pair.lease);
   const name = deadline === null ? BigInt(pair.lease).toString(16) : time(new Date(deadline));
@@ -77,13 +107,6 @@ function showPair(pair, views, isWritable, signal) {
       fact(deadline === null ? "Lease" : "Expires", lease),
     ),
     ...showValue(views),
-    element(
-      "div",
-      { class: "buttons" },
-      isWritable && button("Edit", () => editValue(pair), { class: "primary" }),
-      button("Copy", () => copy(toText(pair.value) ?? pair.value), { title: "The value, in base64 if it is binary" }),
-      isWritable ? button("Delete", () => deleteKey(pair)) : element("span", { class: "quiet" }, "You have read-only access."),
-    ),
   ];
 }
 
@@ -100,28 +123,4 @@ async function tellTime(pair, place, signal) {
   if (row) {
     fill(place, ", ", time(row[0]), showLate(row[2]), row[1] && ` by ${row[1]}`);
   }
-}
-
-/** @param {View[]} views */
-function showValue(views) {
-  const text = element("pre", { class: "value", tabindex: "0", "aria-label": "Value" });
-  const rest = element("div");
-  const tabs = views.map((view) =>
-    element("button", { type: "button", onclick: () => show((preferred = view.name)) }, view.name),
-  );
-  /** @param {string} name */
-  const show = (name) => {
-    const chosen = Math.max(0, views.findIndex((view) => view.name === name));
-    const whole = views[chosen].read();
-    const showAll = () => {
-      text.textContent = whole;
-      fill(rest);
-    };
-    text.textContent = whole.slice(0, CHARACTERS_MAX);
-    const label = `Show all ${count(whole.length)} characters, not only the first ${count(CHARACTERS_MAX)}`;
-    fill(rest, whole.length > CHARACTERS_MAX && element("button", { type: "button", class: "link", onclick: showAll }, label));
-    tabs.forEach((tab, place) => tab.setAttribute("aria-pressed", String(place === chosen)));
-  };
-  show(views[0].secret ? views[0].name : preferred);
-  return [element("div", { class: "choices", role: "group", "aria-label": "Show as" }, tabs), text, rest];
 }

@@ -94,14 +94,15 @@ export function makeEditor(run, signal) {
     const cursor = text.selectionStart;
     const word = wordAt(text.value.slice(0, cursor));
     const { text: wanted } = choices[place];
-    close();
     insert(wanted, cursor - word.length);
   }
 
   /** @param {string} wanted @param {number} [start] */
   function insert(wanted, start = text.selectionStart) {
     text.focus();
-    text.setRangeText(wanted, start, text.selectionEnd, "end");
+    text.setSelectionRange(start, text.selectionEnd);
+    document.execCommand("insertText", false, wanted); // unlike `setRangeText`, this can be undone
+    close();
     const brackets = wanted.match(/\(([^)]*)\)$/);
     if (brackets) {
       const end = start + wanted.length - 1;

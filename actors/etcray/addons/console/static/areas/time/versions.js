@@ -7,9 +7,10 @@ import { showDifference } from "../../shared/comparison.js";
 import { addressOf, element, fill, go } from "../../shared/dom.js";
 import { count, several, time } from "../../shared/format.js";
 import { mayWrite } from "../../shared/permissions.js";
-import { deadlineOf, hasPassed, readPair } from "../../shared/store.js";
+import { hasPassed, readPair } from "../../shared/store.js";
+import { showPastValue } from "../../shared/value.js";
 import { textsOf, viewsOf } from "../../shared/views.js";
-import { saveValue } from "../keys/editing.js";
+import { restoreValue } from "../keys/editing.js";
 import { listOf } from "./addresses.js";
 import { showFields, showLate } from "./changes.js";
 import { changeAt, lastRevisionOf, valueAt, versionsOf } from "./past.js";
@@ -170,19 +171,20 @@ function row(key, { revision, version, hasValue, change }, { earlier, later, sho
  */
 async function compare(place, key, { earlier, later, showsSecrets }, signal) {
   const [before, after] = await Promise.all([earlier, later].map((revision) => valueAt(key, revision, signal)));
+  const sides = await Promise.all([before, after].map(async (found) => (found ? viewsOf(found.value ?? "", found.revision, signal) : [])));
+  const values = [before, after].map((found, side) => showPastValue(found, sides[side], showsSecrets));
   if (before?.value === null || after?.value === null) {
     const erased = before?.value === null ? earlier : later;
-    fill(place, element("p", { class: "notice" }, `No comparison: the value at revision ${count(erased)} was erased, redacted or dropped.`));
+    fill(place, values, element("p", { class: "notice" }, `No comparison: the value at revision ${count(erased)} was erased, redacted or dropped.`));
     return;
   }
-  const sides = await Promise.all([before, after].map(async (found) => (found ? viewsOf(found.value ?? "", found.revision, signal) : [])));
   const [oldText, newText] = textsOf(sides, showsSecrets);
   const titles = [earlier, later].map((revision, side) =>
     [before, after][side] === null ? `revision ${count(revision)}: no such key` : `revision ${count(revision)}`,
   );
   const isHidden = before && after && before.value !== after.value && oldText === newText;
   const notice = isHidden && element("p", { class: "notice" }, "The values differ in what is masked or left out here.");
-  fill(place, notice, await showDifference(oldText, newText, [titles[0], titles[1]], signal));
+  fill(place, values, notice, await showDifference(oldText, newText, [titles[0], titles[1]], signal));
 }
 
 /** @param {Base64} key @param {number} revision @param {AbortSignal} signal */
@@ -191,14 +193,14 @@ async function restoreVersion(key, revision, signal) {
   if (!past || past.value === null) {
     throw new Error(`The value at revision ${count(revision)} is no longer in the history.`);
   }
-  const hadDeadline = deadlineOf(past.lease) !== null;
-  if (hadDeadline && (await hasPassed(past.lease, signal))) {
+  if (await hasPassed(past.lease)) {
     throw new Error(`The entry of revision ${count(revision)} had a TTL, which has ended.`);
   }
   const { pair } = await readPair(key, signal);
   const known = pair ?? { key, value: "", mod_revision: 0, create_revision: 0, version: 0, lease: "0" };
-  // A deadline belongs to its version. An ordinary lease belongs to a running program, so the key keeps it.
-  const hasLease = known.lease !== "0" && deadlineOf(known.lease) === null;
-  const lease = hasLease ? undefined : hadDeadline ? past.lease : "0";
-  await saveValue(known, past.value, `Write ${nameOf(key)} again as it was in revision ${count(revision)}`, lease);
+  const title = `Write ${nameOf(key)} again as it was in revision ${count(revision)}`;
+  const written = await restoreValue(known, { value: past.value, lease: past.lease }, title);
+  if (written && !signal.aborted) {
+    go({ at: null, before: null, old: null, new: written }); // the page may have shown a moment before this write
+  }
 }
