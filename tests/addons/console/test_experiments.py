@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -29,21 +30,35 @@ def measured(rates: dict[int, float], retries: float) -> Run:
     return replace(run, points=(*run.points, point({"gateways": 8}, [], "LoadError: <lost>")))
 
 
+@pytest.fixture(scope="module")
+def reports() -> list[tuple[Run, bytes]]:
+    """Two runs, an hour apart, each with its report."""
+    before = measured({1: 1000, 2: 2000, 3: 2500, 4: 3000}, 2)
+    after = measured({1: 1010, 2: 1500, 3: 3500, 4: 4000}, 5)
+    after = replace(after, started_at=before.started_at + timedelta(hours=1))
+    return [(run, report_json([run], "results.duckdb")) for run in (before, after)]
+
+
 def open_experiments(page: Page) -> None:
     page.click("nav a", "Experiments")
     page.wait("!!document.querySelector('input[type=file]')")
 
 
+def compared(page: Page) -> list[list[str]]:
+    rows: list[list[str]] = page.run(
+        "[...document.querySelectorAll('.comparison-of-runs tbody tr')]"
+        ".map(row => [...row.cells].map(cell => cell.innerText))"
+    )
+    return rows
+
+
 def test_the_console_shows_what_the_report_says_and_compares_as_the_command_does(
-    page: Page, tmp_path: Path
+    page: Page, tmp_path: Path, reports: list[tuple[Run, bytes]]
 ) -> None:
-    runs = [
-        measured({1: 1000, 2: 2000, 3: 2500, 4: 3000}, 2),
-        measured({1: 1010, 2: 1500, 3: 3500, 4: 4000}, 5),
-    ]
+    runs = [run for run, _ in reports]
     files = [tmp_path / "before.json", tmp_path / "after.json"]
-    for file, run in zip(files, runs, strict=True):
-        file.write_bytes(report_json([run], file.name))
+    for file, (_, content) in zip(files, reports, strict=True):
+        file.write_bytes(content)
     open_experiments(page)
     page.choose_files("input[type=file]", *files)
     page.wait("document.images.length === 4 && [...document.images].every(one => one.naturalWidth > 0)")
@@ -56,13 +71,9 @@ def test_the_console_shows_what_the_report_says_and_compares_as_the_command_does
         assert len(warnings) == 2
         places = [text.index(one) for one in (*warnings, *(plot["title"] for plot in report["plots"][:1]))]
         assert places == sorted(places)
-    shown = page.run(
-        "[...document.querySelectorAll('.comparison-of-runs tbody tr')]"
-        ".map(row => [...row.cells].map(cell => cell.innerText))"
-    )
     found = comparison.compare(runs[:1], runs[1:])
     assert {row.verdict for row in found.rows} == comparison.VERDICTS.keys()
-    assert shown == [list(row[1:]) for row in comparison.table(found).rows]
+    assert compared(page) == [list(row[1:]) for row in comparison.table(found).rows]
     assert comparison.headline(found) in text
 
 
@@ -85,3 +96,24 @@ def test_a_database_is_refused_and_a_report_of_an_older_version_opens(page: Page
     page.choose_files("input[type=file]", file)
     page.wait_for_text("An old title")
     page.wait_for_text("report.json has no confidence intervals")
+
+
+def test_the_earlier_run_is_before_whatever_the_names_and_order_of_the_files(
+    page: Page, tmp_path: Path, reports: list[tuple[Run, bytes]]
+) -> None:
+    (before, older), (after, newer) = reports
+    expected = [list(row[1:]) for row in comparison.table(comparison.compare([before], [after])).rows]
+    open_experiments(page)
+    for names in (("after.json", "before.json"), ("new/report.json", "old/report.json")):
+        files = [tmp_path / name for name in names]
+        for file, content in zip(files, (newer, older), strict=True):
+            file.parent.mkdir(exist_ok=True)
+            file.write_bytes(content)
+        for chosen in (files, files[1:]):
+            page.run("document.querySelector('.runs').replaceChildren()")
+            page.choose_files("input[type=file]", *chosen)
+            page.wait_for_text(files[1].name, ".sides")
+            assert compared(page) == expected
+            options = page.run("[...document.querySelector('.area-experiments select')].map(it => it.text)")
+            assert len({option.split(", ")[-1] for option in options}) == len(options) == 2
+            assert f"Before: {options[0]}. After: {options[1]}." in page.text(".sides")

@@ -9,7 +9,7 @@ import { compare, readReport } from "./experiments/reports.js";
 /** @import { Child } from "../shared/dom.js" */
 /** @import { Run, Table } from "./experiments/reports.js" */
 
-/** Loaded runs are kept while the page is open. @type {Run[]} */
+/** Loaded runs are kept while the page is open, in the order in which they were measured. @type {Run[]} */
 const runs = [];
 
 /** @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved} */
@@ -17,7 +17,7 @@ export function open(place, signal) {
   const choose = element("input", { type: "file", accept: ".json", multiple: true, onchange: () => add(choose.files) });
   const first = element("select", { onchange: show });
   const second = element("select", { onchange: show });
-  const choices = element("div", { class: "buttons", hidden: true }, element("label", {}, "Run ", first), element("label", {}, "beside ", second));
+  const choices = element("div", { class: "buttons", hidden: true }, element("label", {}, "Before ", first), element("label", {}, "After ", second));
   const about = element(
     "p",
     { class: "quiet" },
@@ -38,10 +38,14 @@ export function open(place, signal) {
 
   /** @param {FileList | null | undefined} files */
   async function add(files) {
-    for (const file of files ?? []) {
+    const chosen = [...(files ?? [])];
+    // Otherwise the browser would not report the same path when it is chosen again.
+    choose.value = "";
+    /** @type {Run[]} */
+    const added = [];
+    for (const file of chosen) {
       try {
-        const read = await readReport(file);
-        runs.splice(0, runs.length, ...runs.filter((run) => run.file !== file.name), ...read);
+        added.push(...keep(await readReport(file)));
       } catch (error) {
         tell(textOf(error), "bad");
         if (!runs.length) {
@@ -49,20 +53,20 @@ export function open(place, signal) {
         }
       }
     }
-    offer();
+    offer(runs.findLastIndex((run) => added.includes(run)));
   }
 
-  /** The newest run, and the one before it of the same experiment. */
-  function offer() {
-    if (!runs.length) {
+  /** Show this run with its neighbour of the same experiment, the earlier one as "before". @param {number} wanted */
+  function offer(wanted) {
+    if (wanted < 0) {
       return;
     }
-    const newest = runs.length - 1;
-    const before = runs.findLastIndex((run, at) => at < newest && run.experiment === runs[newest].experiment);
+    const others = [...runs.keys()].filter((at) => at !== wanted && runs[at].experiment === runs[wanted].experiment);
+    const other = others.findLast((at) => at < wanted) ?? others[0] ?? wanted;
     const options = (/** @type {number} */ chosen) =>
       runs.map((run, at) => element("option", { value: at, selected: at === chosen }, nameOf(run)));
-    fill(first, options(before < 0 ? newest : before));
-    fill(second, element("option", { value: "" }, "nothing"), options(before < 0 ? NaN : newest));
+    fill(first, options(Math.min(wanted, other)));
+    fill(second, element("option", { value: "" }, "nothing"), options(other === wanted ? NaN : Math.max(wanted, other)));
     choices.hidden = false;
     about.hidden = true;
     show();
@@ -73,8 +77,25 @@ export function open(place, signal) {
     fill(content, shown.length === 2 ? showComparison(shown[0], shown[1]) : null, showRuns(shown));
   }
 
-  offer();
+  offer(runs.length - 1);
   return () => {};
+}
+
+/** Add the runs of one file. A run replaces only itself, and a file whose name is taken gets a number. @param {Run[]} read */
+function keep(read) {
+  const identity = (/** @type {Run} */ run) => JSON.stringify([run.experiment, run.id, run.started_at, run.measures]);
+  const fresh = new Set(read.map(identity));
+  const others = runs.filter((run) => !fresh.has(identity(run)));
+  const named = read.map((run) => {
+    let file = run.file;
+    for (let number = 2; others.some((other) => other.file === file); number++) {
+      file = `${run.file} (${number})`;
+    }
+    return { ...run, file };
+  });
+  runs.splice(0, runs.length, ...others, ...named);
+  runs.sort((one, other) => one.started_at.localeCompare(other.started_at) || one.written - other.written);
+  return named;
 }
 
 /** @param {Run} run */
@@ -166,6 +187,7 @@ function showComparison(first, second) {
         warnings.length > 0 && showWarning({ title: side ? "After:" : "Before:", text: warnings.map(({ title }) => title).join(" ") }),
     ),
     element("h2", {}, headline),
+    element("p", { class: "sides quiet" }, `A ratio is after ÷ before. Before: ${nameOf(first)}. After: ${nameOf(second)}.`),
     changed.map((name) => element("p", { class: "notice warn" }, `Other ${name}: ${first.environment[name]} → ${second.environment[name]}`)),
     showTable(table),
   );

@@ -23,6 +23,7 @@
  * @property {Measure[]} measures
  * @property {Rules | undefined} rules For comparisons; reports of older versions have none.
  * @property {string} file The name of the local file.
+ * @property {number} written When that file was last changed.
  */
 
 const FORMAT = "etcray experiment report";
@@ -47,7 +48,7 @@ export async function readReport(file) {
   if (report.version !== VERSION) {
     throw new Error(`${file.name} was written by another version of etcray: write it again with the version that serves this page.`);
   }
-  return report.runs.map((/** @type {Run} */ run) => ({ ...NOT_IN_OLDER_REPORTS, ...run, rules: report.comparison, file: file.name }));
+  return report.runs.map((/** @type {Run} */ run) => ({ ...NOT_IN_OLDER_REPORTS, ...run, rules: report.comparison, file: file.name, written: file.lastModified }));
 }
 
 /**
@@ -60,7 +61,7 @@ export function compare(first, second, rules) {
   const others = new Map(second.measures.map((one) => [key(one), one]));
   const found = first.measures.flatMap((one) => {
     const other = others.get(key(one));
-    return other ? [rowOf(one, other, rules)] : [];
+    return other && first.experiment === second.experiment ? [rowOf(one, other, rules)] : [];
   });
   const groups = Object.entries(rules.verdicts)
     .map(([verdict, words]) => ({ words, rows: found.filter((row) => row.at(-1) === verdict) }))
