@@ -153,16 +153,6 @@ def test_a_large_comparison_shows_its_beginning_and_every_change_in_a_long_line(
         assert f"…{'x' * 500}{word}{'y' * 500}…" in shown[1]
 
 
-def test_the_ticks_of_an_axis_differ(page: Page) -> None:
-    draw = """async (top) => {
-      const chart = it.lines([{ name: "a", points: [[0, 0], [top, top]] }], { x: "x", y: "y" });
-      document.body.append(chart);
-      while (!chart.querySelector("text")) await new Promise(requestAnimationFrame);
-      return [...chart.querySelectorAll("text")].slice(0, 3).map((one) => one.textContent);
-    }"""
-    assert call(page, "chart", draw, [0.25, 0.005]) == [["0", "0.05", "0.1"], ["0", "0.001", "0.002"]]
-
-
 def test_numbers_have_their_units(page: Page) -> None:
     assert call(page, "format", "(value) => it.bytes(value)", [0, 999, 1024, 1500000, 3 * 2**40]) == [
         *("0 B", "999 B", "1 KiB", "1.43 MiB", "3 TiB")

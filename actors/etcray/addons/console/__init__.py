@@ -16,8 +16,9 @@ watches over WebSocket, /sql and others. If it needs more, add a documented rout
     static/areas/      one module per area (tab), and a folder of that name for the parts of a large one
     static/shared/     requests: `calls` (JSON, SQL), `store`, `watches`, `streams`, `session`, `source`,
                        `permissions`, `heartbeat`
-                       rendering: `dom`, `components`, `format`, `tree`, `diff`, `chart`, `live_table`
-                       values: `bytes`, and `views` of them as JSON, YAML, hex and Kubernetes objects
+                       rendering: `dom`, `components`, `format`, `tree`, `diff`, `chart`, `axes`, `live_table`
+                       values: `bytes`, `value`, and `views` as JSON, YAML, hex and Kubernetes objects
+    static/vendor/     the parts of D3 that find ticks, with their licence; `.build/console_d3` updates them
     static/style.css   colours and shared styles
 
 An area exports one function, `open(place, signal)`. It renders into the place and returns a function that is

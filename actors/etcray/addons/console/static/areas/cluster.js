@@ -30,7 +30,7 @@ export function open(place, signal) {
   const actors = makeActors();
   const latency = makeLatency();
   const events = makeEvents();
-  const rates = liveLines({ isTime: true, x: "time", y: "requests per second", height: 180 });
+  const rates = liveLines({ kind: "instant", x: "time", y: "requests per second", height: 180 });
   /** @type {Series[]} */
   const series = [
     { name: "writes", points: [] },

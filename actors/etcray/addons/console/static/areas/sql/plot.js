@@ -1,12 +1,15 @@
 /**
  * A result as a plot. The column types determine the available choices.
  */
-import { BARS_MAX, bars, lines } from "../../shared/chart.js";
+import { BARS_MAX, SERIES_MAX, bars, lines } from "../../shared/chart.js";
 import { element, fill } from "../../shared/dom.js";
+import { count, several } from "../../shared/format.js";
+import { makeBins } from "./bins.js";
 import { isNumber, isTime, textOf } from "./grid.js";
 
 /** @import { SqlAnswer } from "../../shared/calls.js" */
-/** @import { Series } from "../../shared/chart.js" */
+/** @import { Kind } from "../../shared/axes.js" */
+/** @import { Point } from "../../shared/chart.js" */
 
 const NOTHING = -1;
 
@@ -16,7 +19,8 @@ export function canPlot({ columns, rows }) {
 }
 
 /** @param {SqlAnswer} answer */
-export function makePlot({ columns, rows }) {
+export function makePlot(answer) {
+  const { columns, rows } = answer;
   const numbers = places((type) => isNumber(type));
   const times = places((type) => isTime(type));
   const names = places((type) => !isNumber(type) && !isTime(type));
@@ -44,78 +48,86 @@ export function makePlot({ columns, rows }) {
   function draw() {
     const [x, y, by] = [across, up, apart].map((one) => Number(one.value));
     const isNamed = names.includes(x);
-    const isApart = !isNamed && by !== NOTHING;
     labels[2].hidden = isNamed || names.length === 0;
-    const height = (/** @type {any[]} */ row) => (y === NOTHING ? 1 : Number(row[y]));
-    const yName = y === NOTHING ? "rows" : columns[y].name;
-    if (isNamed) {
-      const values = sum(rows.map((row) => [textOf(row[x], columns[x].type), row[y] === null ? null : height(row)]));
-      fill(drawing, bars([...values].toSorted((one, other) => (other[1] ?? -Infinity) - (one[1] ?? -Infinity))));
-      return;
-    }
-    const isMoment = isTime(columns[x].type);
-    const isDate = columns[x].type === "DATE";
-    // A date alone would be parsed as midnight in UTC.
-    const numberOf = isMoment ? (/** @type {any} */ value) => Date.parse(isDate ? `${value}T00:00` : value) : Number;
-    /** @type {Map<string, [number, number][]>} */
-    const groups = new Map();
-    for (const row of rows) {
-      const name = isApart ? textOf(row[by], columns[by].type) : yName;
-      const point = /** @type {[number, number]} */ ([row[x] === null ? NaN : numberOf(row[x]), row[y] === null ? NaN : height(row)]);
-      if (point.every(Number.isFinite)) {
-        groups.set(name, groups.get(name) ?? []);
-        groups.get(name)?.push(point);
-      }
-    }
-    /** @type {Series[]} */
-    const series = [...groups].map(([name, points]) => ({
-      name,
-      points: (y === NOTHING ? (isDate ? daily : binned)(points) : points).toSorted((one, other) => one[0] - other[0]),
-    }));
-    series.sort((one, other) => other.points.length - one.points.length);
-    fill(drawing, lines(series, { isTime: isMoment, isDate, x: columns[x].name, y: yName }));
+    fill(drawing, isNamed ? drawBars(answer, x, y) : drawLines(answer, x, y, by));
   }
 
   draw();
   return element("div", { class: "plot" }, element("div", { class: "buttons" }, labels), drawing);
 }
 
-/** As in SQL, a sum is null if all its values are. @param {[string, number | null][]} values */
-function sum(values) {
-  /** @type {Map<string, number | null>} */
-  const sums = new Map();
-  for (const [name, value] of values) {
-    const before = sums.get(name) ?? null;
-    sums.set(name, value === null ? before : (before ?? 0) + value);
-  }
-  return sums;
+/** @param {...(string | false)} sentences */
+function caption(...sentences) {
+  return element("p", { class: "caption quiet" }, sentences.filter(Boolean).join(" "));
 }
 
-/** The number of points on each day, with zeros at the ends of a pause. @param {[number, number][]} points @returns {[number, number][]} */
-function daily(points) {
-  /** @type {Map<number, number>} */
-  const counts = new Map();
-  for (const [day] of points) {
-    counts.set(day, (counts.get(day) ?? 0) + 1);
-  }
-  const days = [...counts.keys()].toSorted((one, other) => one - other);
-  const beside = (/** @type {number} */ day, /** @type {number} */ step) => new Date(day).setDate(new Date(day).getDate() + step);
-  for (const day of [...days.slice(1).map((one) => beside(one, -1)), ...days.slice(0, -1).map((one) => beside(one, 1))]) {
-    counts.set(day, counts.get(day) ?? 0);
-  }
-  return [...counts];
+/** NULL and the text "NULL" are two groups. @param {SqlAnswer["rows"]} rows @param {number} column @param {string} type */
+function groupsOf(rows, column, type) {
+  const groups = Map.groupBy(rows, (row) => JSON.stringify(row[column]));
+  return [...groups.values()].map((members) => ({ name: textOf(members[0][column], type), members }));
 }
 
-const BINS = 60;
+/** @param {SqlAnswer} answer @param {number} x @param {number} y */
+function drawBars({ columns, rows }, x, y) {
+  const groups = groupsOf(rows, x, columns[x].type);
+  /** @type {[string, number | null][]} */
+  const sums = groups.map(({ name, members }) => {
+    if (y === NOTHING) {
+      return [name, members.length];
+    }
+    // As in SQL, a sum is null if all its values are.
+    const values = members.filter((row) => row[y] !== null).map((row) => Number(row[y]));
+    const sum = values.length ? values.reduce((one, other) => one + other) : null;
+    return [members.length > 1 ? `${name} (sum of ${count(members.length)} rows)` : name, sum];
+  });
+  const rank = (/** @type {number | null} */ sum) => (sum === null || Number.isNaN(sum) ? -Infinity : sum);
+  const isSum = y !== NOTHING && groups.length < rows.length;
+  return [
+    caption(`${y === NOTHING ? "Rows" : columns[y].name} by ${columns[x].name}.`, isSum && `Rows with the same ${columns[x].name} are added up.`),
+    bars(sums.toSorted((one, other) => rank(other[1]) - rank(one[1]))),
+  ];
+}
 
-/** A histogram with bins of equal width. @param {[number, number][]} points @returns {[number, number][]} */
-function binned(points) {
-  const xs = points.map(([x]) => x);
-  const from = xs.reduce((best, x) => Math.min(best, x), Infinity);
-  const size = (xs.reduce((best, x) => Math.max(best, x), -Infinity) - from) / BINS || 1;
-  const counts = new Array(BINS + 1).fill(0);
-  for (const x of xs) {
-    counts[Math.floor((x - from) / size)]++;
+/** @param {string} type @returns {Kind} */
+function kindOf(type) {
+  return isNumber(type) ? "number" : type === "DATE" ? "date" : type === "TIMESTAMP WITH TIME ZONE" ? "instant" : "timestamp";
+}
+
+/** NaN if the value has no place on an axis. @param {any} value @param {Kind} kind */
+function positionOf(value, kind) {
+  if (value === null) {
+    return NaN;
   }
-  return counts.map((found, place) => [from + place * size, found]);
+  return kind === "number" ? Number(value) : Date.parse(value + { instant: "", timestamp: "Z", date: "T00:00Z" }[kind]);
+}
+
+/** @param {SqlAnswer} answer @param {number} x @param {number} y @param {number} by */
+function drawLines({ columns, rows }, x, y, by) {
+  const kind = kindOf(columns[x].type);
+  const usable = rows
+    .map((row) => [positionOf(row[x], kind), y === NOTHING ? 1 : positionOf(row[y], "number"), row[by]])
+    .filter(([across, up]) => Number.isFinite(across) && Number.isFinite(up));
+  const leftOut = usable.length < rows.length && `Not drawn: ${several(rows.length - usable.length, "row")} with NULL or no finite value.`;
+  if (!usable.length) {
+    return caption(leftOut);
+  }
+  const bins = y === NOTHING && makeBins(usable.map(([across]) => across), kind);
+  const yName = bins ? `Rows per ${bins.width}` : columns[y].name;
+  const groups = by === NOTHING ? [{ name: yName, members: usable }] : groupsOf(usable, 2, columns[by].type);
+  const largest = groups.toSorted((one, other) => other.members.length - one.members.length).slice(0, SERIES_MAX);
+  const series = largest.map(({ name, members }) => ({
+    name,
+    points: bins
+      ? bins.count(members.map(([across]) => across))
+      : members.map(([across, up]) => /** @type {Point} */ ([across, up])).toSorted((one, other) => one[0] - other[0]),
+  }));
+  return [
+    caption(
+      bins ? `${yName} of ${columns[x].name}, drawn at the start of each bin.` : `${yName} by ${columns[x].name}.`,
+      series[0].points.some((point) => point[2]) && "A ring is a partial bin: the rows begin or end inside it.",
+      groups.length > SERIES_MAX && `Of ${count(groups.length)} lines, the ${SERIES_MAX} with the most rows are drawn.`,
+      leftOut,
+    ),
+    lines(series, { kind, x: columns[x].name, y: yName }),
+  ];
 }
