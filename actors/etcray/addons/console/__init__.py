@@ -26,7 +26,8 @@ called with the URL's parameters, at once and whenever they change; `go` changes
 the area, the signal is aborted and the place is emptied, which cancels the calls, watches and listeners that
 got the signal. To add an area, add a line to `main.js` and one to `index.html`, with an optional style sheet.
 
-Types are in JSDoc. `.build/check_console` runs TypeScript and a linter on them.
+Types are in JSDoc. `.build/check_console` runs TypeScript and a linter on them. The types that several
+modules use are global, through `.build/console_types.d.ts`.
 
 Out of scope
 ------------

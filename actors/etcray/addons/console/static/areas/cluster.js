@@ -4,7 +4,7 @@
 import { post } from "../shared/calls.js";
 import { liveLines } from "../shared/chart.js";
 import { showError } from "../shared/components.js";
-import { element, fill } from "../shared/dom.js";
+import { element, fill, notice, remark } from "../shared/dom.js";
 import { count, time } from "../shared/format.js";
 import { followLines } from "../shared/streams.js";
 import { makeActors } from "./cluster/actors.js";
@@ -12,9 +12,8 @@ import { changeMembers } from "./cluster/changes.js";
 import { makeEvents } from "./cluster/events.js";
 import { makeLatency } from "./cluster/latency.js";
 
-/** @import { Moved } from "../main.js" */
 /** @import { Series } from "../shared/chart.js" */
-/** @import { Condition, Overview } from "./cluster/overview.js" */
+/** @import { Condition } from "./cluster/overview.js" */
 
 /** How long request rates are kept while the page is open. */
 const CHART_MINUTES = 5;
@@ -91,7 +90,7 @@ export function open(place, signal) {
   function content() {
     place.classList.toggle("is-read-only", !isRoot);
     const section = (/** @type {string} */ title, /** @type {string} */ about, /** @type {Node[]} */ ...parts) =>
-      element("section", {}, element("h2", {}, title), about && element("p", { class: "quiet" }, about), parts);
+      element("section", {}, element("h2", {}, title), about && remark(about), parts);
     return [
       state,
       notices,
@@ -122,8 +121,8 @@ export function open(place, signal) {
 
 function addButtons() {
   return [
-    element("button", { type: "button", onclick: () => changeMembers({ change: "add" }) }, "Add a member"),
-    element("button", { type: "button", onclick: () => changeMembers({ change: "resize" }) }, "Resize"),
+    element("button", { onclick: () => changeMembers({ change: "add" }) }, "Add a member"),
+    element("button", { onclick: () => changeMembers({ change: "resize" }) }, "Resize"),
   ];
 }
 
@@ -155,7 +154,7 @@ function showState(overview) {
 
 /** @param {Overview} overview */
 function showNotices({ problem, conditions }) {
-  return [...conditions.map(showCondition), problem && element("p", { class: "notice" }, `Not up to date: ${problem}.`)];
+  return [...conditions.map(showCondition), problem && notice(`Not up to date: ${problem}.`)];
 }
 
 /** @param {Condition} condition */

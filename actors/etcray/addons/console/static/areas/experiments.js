@@ -2,11 +2,9 @@
  * The Experiments area: shows report files that the user opens, one run or two side by side.
  */
 import { showError, tell, textOf } from "../shared/components.js";
-import { element, fill } from "../shared/dom.js";
+import { caution, element, fill, notice, remark } from "../shared/dom.js";
 import { compare, readReport } from "./experiments/reports.js";
 
-/** @import { Moved } from "../main.js" */
-/** @import { Child } from "../shared/dom.js" */
 /** @import { Run, Table } from "./experiments/reports.js" */
 
 /** Loaded runs are kept while the page is open, in the order in which they were measured. @type {Run[]} */
@@ -18,9 +16,7 @@ export function open(place, signal) {
   const first = element("select", { onchange: show });
   const second = element("select", { onchange: show });
   const choices = element("div", { class: "buttons", hidden: true }, element("label", {}, "Before ", first), element("label", {}, "After ", second));
-  const about = element(
-    "p",
-    { class: "quiet" },
+  const about = remark(
     "Reports are read in the browser and are not uploaded. This command writes one: ",
     element("code", {}, "etcray experiment report etcray-results.duckdb -o report.json"),
   );
@@ -114,8 +110,8 @@ function showRuns(shown) {
       element("h2", {}, run.question),
       ...run.warnings.map(showWarning),
       ...run.failures.map((failure) => element("p", { class: "notice bad" }, failure)),
-      element("p", { class: "quiet" }, run.conditions, `, ${run.file}`),
-      run.caption && element("p", { class: "quiet" }, run.caption),
+      remark(run.conditions, `, ${run.file}`),
+      run.caption && remark(run.caption),
       ...run.headlines.map((headline) => element("h3", {}, headline)),
     ]),
     Array.from({ length: plots }, (_, place) => line((run) => showPlot(run.plots[place]))).flat(),
@@ -125,7 +121,7 @@ function showRuns(shown) {
 
 /** @param {Run["warnings"][0]} warning */
 function showWarning({ title, text }) {
-  return element("p", { class: "notice warn" }, element("strong", {}, title), ` ${text}`);
+  return caution(element("strong", {}, title), ` ${text}`);
 }
 
 /** Shown as an image, so that the SVG cannot run scripts or load resources. @param {Run["plots"][0] | undefined} plot */
@@ -136,7 +132,7 @@ function showPlot(plot) {
   const address = URL.createObjectURL(new Blob([plot.svg], { type: "image/svg+xml" }));
   const image = element("img", { src: address, alt: plot.title, onload: () => URL.revokeObjectURL(address) });
   const details = (plot.details ?? []).map((detail) => element("p", {}, detail));
-  return element("figure", {}, element("h3", {}, plot.title), details, image, element("p", { class: "quiet" }, plot.note));
+  return element("figure", {}, element("h3", {}, plot.title), details, image, remark(plot.note));
 }
 
 /** @param {Table} table */
@@ -170,11 +166,11 @@ function showEnvironment({ environment }) {
 function showComparison(first, second) {
   if (!first.rules || !second.rules) {
     const older = first.rules ? second : first;
-    return element("p", { class: "notice" }, `${older.file} has no confidence intervals. To compare its runs, write it again with this version of etcray.`);
+    return notice(`${older.file} has no confidence intervals. To compare its runs, write it again with this version of etcray.`);
   }
   const { headline, table } = compare(first, second, second.rules);
   if (!table.rows.length) {
-    return element("p", { class: "notice" }, "These two runs have no measured point in common.");
+    return notice("These two runs have no measured point in common.");
   }
   const changed = Object.keys({ ...first.environment, ...second.environment }).filter(
     (name) => name !== "load average" && first.environment[name] !== second.environment[name],
@@ -188,7 +184,7 @@ function showComparison(first, second) {
     ),
     element("h2", {}, headline),
     element("p", { class: "sides quiet" }, `A ratio is after ÷ before. Before: ${nameOf(first)}. After: ${nameOf(second)}.`),
-    changed.map((name) => element("p", { class: "notice warn" }, `Other ${name}: ${first.environment[name]} → ${second.environment[name]}`)),
+    changed.map((name) => caution(`Other ${name}: ${first.environment[name]} → ${second.environment[name]}`)),
     showTable(table),
   );
 }

@@ -3,7 +3,7 @@
  */
 import { fromParameter, toParameter, toText } from "../shared/bytes.js";
 import { showError } from "../shared/components.js";
-import { element, fill, go } from "../shared/dom.js";
+import { buttons, element, fill, go, remark } from "../shared/dom.js";
 import { several } from "../shared/format.js";
 import { mayWrite } from "../shared/permissions.js";
 import { levelsNow } from "../shared/store.js";
@@ -14,8 +14,6 @@ import { showLeases } from "./keys/leases.js";
 import { showKey } from "./keys/one_key.js";
 import { showPrefix } from "./keys/prefix.js";
 import { showFound } from "./keys/search.js";
-
-/** @import { Moved } from "../main.js" */
 
 /** @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved} */
 export function open(place, signal) {
@@ -41,12 +39,10 @@ export function open(place, signal) {
   });
   const total = element("p", { class: "quiet" });
   const found = element("div", { class: "found", hidden: true });
-  const create = element("button", { type: "button", hidden: true, onclick: () => createKey(prefixOf(current)) }, "New key");
-  const tools = element(
-    "div",
-    { class: "buttons" },
+  const create = element("button", { hidden: true, onclick: () => createKey(prefixOf(current)) }, "New key");
+  const tools = buttons(
     total,
-    element("button", { type: "button", onclick: () => go({ leases: "", key: null, prefix: null }, { again: true }) }, "Leases"),
+    element("button", { onclick: () => go({ leases: "", key: null, prefix: null }, { again: true }) }, "Leases"),
     create,
   );
   const detail = element("section", { class: "detail", "aria-label": "Chosen" });
@@ -94,7 +90,7 @@ export function open(place, signal) {
     } else if (address.has("leases")) {
       showLeases(detail, now);
     } else {
-      fill(detail, element("p", { class: "quiet" }, "Choose a key to see its value, or a folder to see what is in it."));
+      fill(detail, remark("Choose a key to see its value, or a folder to see what is in it."));
     }
     await started.catch(() => {});
     const name = key ?? prefix;

@@ -3,7 +3,7 @@
  */
 import { isAbort, post, sql } from "../shared/calls.js";
 import { button, mayDiscard, showError, textOf } from "../shared/components.js";
-import { element, fill, go } from "../shared/dom.js";
+import { buttons, caution, element, fill, go, quiet, remark } from "../shared/dom.js";
 import { count, duration } from "../shared/format.js";
 import { watch } from "../shared/watches.js";
 import { makeEditor } from "./sql/editor.js";
@@ -13,8 +13,6 @@ import { isCopy } from "../shared/source.js";
 import { PREFIX, RANGE, readSaved, remove, save } from "./sql/saved.js";
 import { tables } from "./sql/schema.js";
 
-/** @import { Moved } from "../main.js" */
-/** @import { SqlAnswer } from "../shared/calls.js" */
 /** @import { Saved } from "./sql/saved.js" */
 
 /** The row limit of a result, which bounds the page's memory. */
@@ -56,8 +54,8 @@ export function open(place, signal) {
   addEventListener("pagehide", keepDraft, { signal });
   /** A query that was run is in the browser's history, so only other text can be lost. */
   const hasEdit = () => editor.text.value.trim() !== "" && ![asked, opened?.query].includes(editor.text.value);
-  const start = element("button", { type: "button", class: "primary", title: "Ctrl+Enter", onclick: run }, "Run");
-  const stop = element("button", { type: "button", hidden: true, onclick: () => asking.abort() }, "Cancel");
+  const start = element("button", { class: "primary", title: "Ctrl+Enter", onclick: run }, "Run");
+  const stop = element("button", { hidden: true, onclick: () => asking.abort() }, "Cancel");
   const keep = button("Save", async () => (opened = await save(editor.text.value, opened)));
   isCopy().then((is) => is && keep.remove());
   const state = element("p", { class: "quiet", role: "status" }, "Ctrl+Enter runs it, Tab completes a word, Ctrl+Space lists completions");
@@ -66,7 +64,7 @@ export function open(place, signal) {
     "section",
     { class: "work", "aria-label": "Query and result" },
     editor.box,
-    element("div", { class: "buttons" }, start, stop, keep, state),
+    buttons(start, stop, keep, state),
     outcome,
   );
   place.append(showSources(editor, signal), showSavedQueries(load, signal), work);
@@ -152,17 +150,17 @@ function showAnswer(query, answer) {
         one.setAttribute("aria-pressed", String(one.textContent === name));
       }
     };
-    return element("button", { type: "button", onclick: choose }, name);
+    return element("button", { onclick: choose }, name);
   });
   const files = FILES.map(([name, type, ending]) => button(name, () => download(query, type, ending)));
   choices[0].click();
   return [
-    answer.warning && element("p", { class: "notice warn" }, `Warning: ${answer.warning}`),
+    answer.warning && caution(`Warning: ${answer.warning}`),
     element(
       "div",
       { class: "buttons tools" },
       element("div", { class: "choices", role: "group", "aria-label": "Show as" }, choices),
-      element("div", { class: "buttons" }, element("span", { class: "quiet" }, "Download as"), files),
+      buttons(quiet("Download as"), files),
     ),
     place,
   ];
@@ -180,7 +178,7 @@ async function download(query, type, ending) {
 /** @param {(query: string) => void} load */
 function showExamples(load) {
   const examples = Object.entries(EXAMPLES).map(([question, query]) =>
-    element("li", {}, element("button", { type: "button", class: "link", onclick: () => load(query) }, question)),
+    element("li", {}, element("button", { class: "link", onclick: () => load(query) }, question)),
   );
   return element("div", { class: "examples" }, element("h2", {}, "Example queries"), element("ul", { class: "plain" }, examples));
 }
@@ -189,7 +187,7 @@ function showExamples(load) {
 function showSources(editor, signal) {
   const list = element("div");
   const part = element("details", { class: "sources", open: innerWidth > 900 }, element("summary", {}, "Tables"), list);
-  const insert = (/** @type {string} */ text) => element("button", { type: "button", class: "link mono", onclick: () => editor.insert(text) }, text);
+  const insert = (/** @type {string} */ text) => element("button", { class: "link mono", onclick: () => editor.insert(text) }, text);
   tables().then(
     (found) =>
       fill(
@@ -199,8 +197,8 @@ function showSources(editor, signal) {
             "details",
             { class: "table" },
             element("summary", { title: description }, element("span", { class: "mono" }, call)),
-            element("p", { class: "quiet" }, description),
-            element("ul", { class: "plain" }, columns.map(({ name, type }) => element("li", {}, insert(name), element("span", { class: "quiet" }, shortType(type))))),
+            remark(description),
+            element("ul", { class: "plain" }, columns.map(({ name, type }) => element("li", {}, insert(name), quiet(shortType(type))))),
           ),
         ),
       ),
@@ -215,7 +213,7 @@ const shortType = (type) => type.replace("TIMESTAMP WITH TIME ZONE", "TIMESTAMPT
 /** @param {(query: string, saved: Saved) => void} load @param {AbortSignal} signal */
 function showSavedQueries(load, signal) {
   const list = element("ul", { class: "plain" });
-  const hidden = element("span", { class: "quiet" }, "Saved queries require read permission on ", element("code", {}, PREFIX));
+  const hidden = quiet("Saved queries require read permission on ", element("code", {}, PREFIX));
   const refresh = async () => {
     const { saved, revision } = await readSaved(signal);
     fill(
@@ -224,7 +222,7 @@ function showSavedQueries(load, signal) {
         element(
           "li",
           {},
-          element("button", { type: "button", class: "link", title: one.query, onclick: () => load(one.query, one) }, one.name),
+          element("button", { class: "link", title: one.query, onclick: () => load(one.query, one) }, one.name),
           button("×", () => remove(one), { class: "remove", "aria-label": `Remove ${one.name}` }),
         ),
       ),

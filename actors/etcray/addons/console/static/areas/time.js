@@ -14,9 +14,6 @@ import { fixed, Moment, Writes } from "./time/moment.js";
 import { BARS, knownAt, levelsAt, pointOf, readExtent } from "./time/past.js";
 import { showVersions } from "./time/versions.js";
 
-/** @import { Moved } from "../main.js" */
-/** @import { Extent } from "./time/past.js" */
-
 /** By default, changes are shown for this long before the selected moment. */
 const SHOWN_MS = 3_600_000;
 
@@ -56,7 +53,7 @@ export function open(place, signal) {
     "Keys at that moment",
   );
   const detail = element("section", { class: "detail", "aria-label": "Changes" });
-  const back = element("button", { type: "button", class: "back link", onclick: () => go({ tree: null }) }, "← back to the changes");
+  const back = element("button", { class: "back link", onclick: () => go({ tree: null }) }, "← back to the changes");
   const list = element("section", { class: "list" }, back, doubt, tree.head, tree.element);
   const panes = element("div", { class: "panes has-choice" }, list, detail);
   const failure = element("div", { hidden: true });

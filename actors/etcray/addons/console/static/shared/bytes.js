@@ -80,8 +80,3 @@ export function endOfPrefix(prefix) {
   }
   return fromBytes(Uint8Array.of(0));
 }
-
-/** A key as the start of a range. etcd rejects an empty key, so that becomes the lowest one. @param {Base64} key */
-export function startOf(key) {
-  return key || fromBytes(Uint8Array.of(0));
-}

@@ -6,7 +6,6 @@ import { numberText, positionText, ticksOf, widened } from "./axes.js";
 import { element, fill } from "./dom.js";
 import { count } from "./format.js";
 
-/** @import { Kind } from "./axes.js" */
 /** @typedef {[x: number, y: number, isPartial?: boolean]} Point A partial count is drawn as a ring, apart from the line. */
 /** @typedef {{ name: string, points: Point[] }} Series Sorted by x. */
 /** @typedef {{ kind: Kind, x: string, y: string, height?: number }} Axes `kind` is that of x. */

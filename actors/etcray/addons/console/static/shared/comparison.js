@@ -2,7 +2,7 @@
  * Two texts side by side, as the gateway compares them.
  */
 import { post } from "./calls.js";
-import { element } from "./dom.js";
+import { caution, element } from "./dom.js";
 import { CallError } from "./gateway.js";
 
 /** @typedef {string | [string, string, string] | null} Cell An equal line, a changed one whose middle differs, or none. */
@@ -22,7 +22,7 @@ export async function showDifference(before, after, titles, signal) {
     ({ rows } = await response.json());
   } catch (error) {
     if (error instanceof CallError) {
-      return element("p", { class: "notice warn" }, `No comparison: ${error.message}`);
+      return caution(`No comparison: ${error.message}`);
     }
     throw error;
   }

@@ -1,9 +1,7 @@
 /**
  * Components that several areas share: notices, errors and dialogs.
  */
-import { element, fill } from "./dom.js";
-
-/** @import { Child } from "./dom.js" */
+import { buttons, element, fill } from "./dom.js";
 
 const MESSAGE_SECONDS = 6;
 const BREAKABLE_MAX = 500;
@@ -65,7 +63,7 @@ export function button(label, run, attributes = {}) {
       tell(textOf(error), "bad");
     }
   };
-  return element("button", { type: "button", ...attributes, onclick }, label);
+  return element("button", { ...attributes, onclick }, label);
 }
 
 /** Whether this is the second click of a double click. @param {MouseEvent} event */
@@ -93,9 +91,9 @@ function isRepeat(event) {
  */
 export function dialog(title, content, { action, run, isDangerous = false, isWide = false, hasEdit = () => false, hasEditor = false }) {
   const failure = element("div");
-  const submit = element("button", { class: isDangerous ? "danger" : "primary" }, action);
-  const cancel = element("button", { type: "button", onclick: () => box.close() }, hasEditor ? "Back" : "Cancel");
-  const form = element("form", {}, element("h2", {}, title), ...content, failure, element("div", { class: "buttons" }, cancel, submit));
+  const submit = element("button", { type: "submit", class: isDangerous ? "danger" : "primary" }, action);
+  const cancel = element("button", { onclick: () => box.close() }, hasEditor ? "Back" : "Cancel");
+  const form = element("form", {}, element("h2", {}, title), ...content, failure, buttons(cancel, submit));
   const box = element("dialog", { "aria-label": title, class: isWide && "wide" }, form);
   const ended = new AbortController();
   const { signal } = ended;

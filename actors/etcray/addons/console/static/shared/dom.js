@@ -16,6 +16,9 @@
  */
 export function element(tag, attributes = {}, ...children) {
   const made = document.createElement(tag);
+  if (tag === "button") {
+    made.setAttribute("type", "button"); // it would otherwise submit its form
+  }
   for (const [name, value] of Object.entries(attributes)) {
     if (typeof value === "function") {
       made.addEventListener(name.slice(2), value);
@@ -26,6 +29,15 @@ export function element(tag, attributes = {}, ...children) {
   made.append(...nodes(children));
   return made;
 }
+
+/** @param {"span" | "p" | "div"} tag @param {string} name @returns {(...children: (Child | Child[])[]) => HTMLElement} */
+const styled = (tag, name) => (...children) => element(tag, { class: name }, ...children);
+
+export const quiet = styled("span", "quiet");
+export const remark = styled("p", "quiet");
+export const notice = styled("p", "notice");
+export const caution = styled("p", "notice warn");
+export const buttons = styled("div", "buttons");
 
 /**
  * Replace an element's children.

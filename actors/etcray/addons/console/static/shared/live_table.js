@@ -3,8 +3,6 @@
  */
 import { element, fill } from "./dom.js";
 
-/** @import { Child } from "./dom.js" */
-
 /**
  * @template Row
  * @typedef {object} Column

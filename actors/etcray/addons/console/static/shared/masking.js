@@ -2,8 +2,6 @@
  * Masks the values of Kubernetes Secrets. The names of their entries stay visible. `cli/history/masking.py` has the same rules.
  */
 
-/** @import { Structure } from "./structure.js" */
-
 export const MASK = "***";
 export const BEFORE = `${MASK} (before)`;
 export const AFTER = `${MASK} (after)`;

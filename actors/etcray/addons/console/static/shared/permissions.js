@@ -5,8 +5,6 @@ import { call } from "./calls.js";
 import { userName } from "./session.js";
 import { isCopy } from "./source.js";
 
-/** @import { Base64 } from "./bytes.js" */
-
 const PERMISSION_DENIED = 7;
 
 /**

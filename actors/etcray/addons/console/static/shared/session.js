@@ -77,5 +77,5 @@ export function showSession() {
   };
   const text = "This tab forgets your token and your unsaved query. The token itself stays valid until it expires, or until your password is changed.";
   const leave = () => dialog("Log out?", [element("p", {}, text)], { action: "Log out", run });
-  fill(place, sessionStorage.getItem(USER), element("button", { type: "button", onclick: leave }, "Log out"));
+  fill(place, sessionStorage.getItem(USER), element("button", { onclick: leave }, "Log out"));
 }

@@ -5,8 +5,6 @@ import { call, post } from "./calls.js";
 import { textOf } from "./components.js";
 import { isRefusal, UnknownOutcomeError } from "./gateway.js";
 
-/** @import { Base64 } from "./bytes.js" */
-/** @import { Load } from "./tree.js" */
 /**
  * @typedef {object} Pair
  * @property {Base64} key

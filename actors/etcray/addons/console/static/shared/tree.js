@@ -6,7 +6,6 @@ import { tell, textOf } from "./components.js";
 import { element } from "./dom.js";
 import { bytes, count } from "./format.js";
 
-/** @import { Base64 } from "./bytes.js" */
 /**
  * @typedef {object} Child A key, or all keys with the same prefix up to a slash.
  * @property {Base64} name

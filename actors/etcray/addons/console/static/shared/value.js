@@ -3,11 +3,8 @@
  */
 import { toText } from "./bytes.js";
 import { button, copy } from "./components.js";
-import { element, fill } from "./dom.js";
+import { buttons, element, fill } from "./dom.js";
 import { count } from "./format.js";
-
-/** @import { Base64 } from "./bytes.js" */
-/** @import { View } from "./views.js" */
 
 /** Browsers need seconds to break a megabyte into lines. */
 const CHARACTERS_MAX = 100_000;
@@ -20,7 +17,7 @@ export function showValue(views) {
   const text = element("pre", { class: "value", tabindex: "0", "aria-label": "Value" });
   const rest = element("div");
   const tabs = views.map((view) =>
-    element("button", { type: "button", onclick: () => show((preferred = view.name)) }, view.name),
+    element("button", { onclick: () => show((preferred = view.name)) }, view.name),
   );
   /** @param {string} name */
   const show = (name) => {
@@ -32,7 +29,7 @@ export function showValue(views) {
     };
     text.textContent = whole.slice(0, CHARACTERS_MAX);
     const label = `Show all ${count(whole.length)} characters, not only the first ${count(CHARACTERS_MAX)}`;
-    fill(rest, whole.length > CHARACTERS_MAX && element("button", { type: "button", class: "link", onclick: showAll }, label));
+    fill(rest, whole.length > CHARACTERS_MAX && element("button", { class: "link", onclick: showAll }, label));
     tabs.forEach((tab, place) => tab.setAttribute("aria-pressed", String(place === chosen)));
   };
   show(views[0].secret ? views[0].name : preferred);
@@ -63,6 +60,6 @@ export function showPastValue(past, views, showsSecrets) {
   const ontoggle = () =>
     views[0].secret && !showsSecrets
       ? fill(content, showValue([views[0]]))
-      : fill(content, showValue(views.filter(({ secret }) => !secret)), element("div", { class: "buttons" }, copyButton(() => value)));
+      : fill(content, showValue(views.filter(({ secret }) => !secret)), buttons(copyButton(() => value)));
   return element("details", { class: "past-value", ontoggle }, element("summary", {}, `The whole value of revision ${count(revision)}`), content);
 }

@@ -7,8 +7,6 @@ import { count } from "./format.js";
 import { AFTER, BEFORE, isSecret, masked } from "./masking.js";
 import { readJson, toJson, toYaml } from "./structure.js";
 
-/** @import { Base64 } from "./bytes.js" */
-/** @import { Structure } from "./structure.js" */
 /** @typedef {{ name: string, read: () => string, secret?: Structure, bytes?: Base64 }} View
  *   A view that masks a Secret has that Secret. The hex view, which cuts a long value short, has all its bytes. */
 

@@ -1,14 +1,13 @@
 /**
  * The table of members, and all actors grouped by machine.
  */
-import { element, fill } from "../../shared/dom.js";
+import { element, fill, quiet } from "../../shared/dom.js";
 import { bytes, count } from "../../shared/format.js";
 import { liveTable } from "../../shared/live_table.js";
 import { changeMembers } from "./changes.js";
 import { stateOf } from "./overview.js";
 
-/** @import { Column } from "../../shared/live_table.js" */
-/** @import { Actor, Member, Overview } from "./overview.js" */
+/** @import { Actor, Member } from "./overview.js" */
 
 /** @type {Column<Member>[]} */
 const COLUMNS = [
@@ -59,7 +58,7 @@ function lookOf(actor) {
 /** @param {Member} member */
 function actions({ name, is_leader, learner }) {
   const action = (/** @type {string} */ label, /** @type {string} */ change) =>
-    element("button", { type: "button", "aria-label": `${label} ${name}`, onclick: () => changeMembers({ change, member: name }) }, label);
+    element("button", { "aria-label": `${label} ${name}`, onclick: () => changeMembers({ change, member: name }) }, label);
   return element(
     "div",
     { class: "buttons changes" },
@@ -123,7 +122,7 @@ function lagOf(revisions) {
 /** @param {Place} place */
 function showNode({ node, actors }) {
   const rows = actors.map(({ name, about, look }) =>
-    element("li", { class: look }, element("strong", {}, name), about && element("span", { class: "quiet" }, ` ${about}`)),
+    element("li", { class: look }, element("strong", {}, name), about && quiet(` ${about}`)),
   );
   return element("section", { class: "node" }, element("h3", { title: "Ray node" }, node), element("ul", { class: "plain" }, rows));
 }

@@ -3,7 +3,7 @@
  */
 import { post } from "../../shared/calls.js";
 import { dialog, showError, tell, textOf } from "../../shared/components.js";
-import { element, fill } from "../../shared/dom.js";
+import { element, fill, remark } from "../../shared/dom.js";
 import { isRefusal } from "../../shared/gateway.js";
 import { linesOf } from "../../shared/streams.js";
 
@@ -41,7 +41,7 @@ export async function changeMembers(wanted) {
 
   /** Each forecast has an element of its own, so that a late answer does not replace a newer one. */
   async function showForecast() {
-    const place = element("div", {}, element("p", { class: "quiet" }, "Planning…"));
+    const place = element("div", {}, remark("Planning…"));
     fill(steps, place);
     try {
       const response = await post("cluster/changes", JSON.stringify({ ...asked(), dry_run: true }));

@@ -1,7 +1,7 @@
 /**
  * The latest log events, newest first.
  */
-import { element, fill } from "../../shared/dom.js";
+import { element, fill, quiet } from "../../shared/dom.js";
 import { time } from "../../shared/format.js";
 
 /** @import { LogEvent } from "./overview.js" */
@@ -52,7 +52,7 @@ export function makeEvents() {
 
 /** @param {LogEvent} event */
 function show({ time: at, actor, event, ...fields }) {
-  const details = Object.entries(fields).map(([name, value]) => [element("span", { class: "quiet" }, ` ${name} `), String(value)]);
+  const details = Object.entries(fields).map(([name, value]) => [quiet(` ${name} `), String(value)]);
   return element(
     "li",
     { "data-actor": actor },

@@ -4,8 +4,7 @@
 import { count, duration } from "../../shared/format.js";
 import { liveTable } from "../../shared/live_table.js";
 
-/** @import { Column } from "../../shared/live_table.js" */
-/** @import { Latency, Overview } from "./overview.js" */
+/** @import { Latency } from "./overview.js" */
 
 /** @type {Record<string, (what: string) => string>} */
 const STAGES = {

@@ -59,7 +59,7 @@
  */
 
 /** Seconds without an answer after which an actor is shown as silent. */
-export const SILENT_SECONDS = 5;
+const SILENT_SECONDS = 5;
 
 /** An actor's state, in a word or two. @param {Actor} actor */
 export function stateOf({ phase, silent_seconds, explanation }) {

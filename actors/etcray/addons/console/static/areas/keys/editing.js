@@ -4,13 +4,10 @@
 import { fromBytes, fromText, nameOf, toBytes, toParameter, toText } from "../../shared/bytes.js";
 import { dialog, showError, tell, textOf } from "../../shared/components.js";
 import { showDifference } from "../../shared/comparison.js";
-import { element, fill, go } from "../../shared/dom.js";
+import { caution, element, fill, go } from "../../shared/dom.js";
 import { time } from "../../shared/format.js";
 import { UnknownOutcomeError } from "../../shared/gateway.js";
 import { ChangedError, deadlineOf, dropLease, grantLease, isInDoubt, remove, write } from "../../shared/store.js";
-
-/** @import { Base64 } from "../../shared/bytes.js" */
-/** @import { Pair } from "../../shared/store.js" */
 
 /**
  * Text is edited as text, everything else as hexadecimal digits.
@@ -99,7 +96,7 @@ export async function editValue(pair) {
 /** The result of a concurrent write, to merge from. @param {Pair} pair */
 function showCurrent({ value, mod_revision }) {
   if (!mod_revision) {
-    return element("p", { class: "notice warn" }, "The key was deleted or has expired meanwhile. Saving creates it again, without a lease or TTL.");
+    return caution("The key was deleted or has expired meanwhile. Saving creates it again, without a lease or TTL.");
   }
   const area = element("textarea", { rows: 6, readonly: true }, shownAs(value));
   return element("label", {}, `Current value, written meanwhile in revision ${mod_revision}`, area);

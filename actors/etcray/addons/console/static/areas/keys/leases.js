@@ -4,7 +4,7 @@
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { call } from "../../shared/calls.js";
 import { backLink, showError } from "../../shared/components.js";
-import { addressOf, element, fill } from "../../shared/dom.js";
+import { addressOf, element, fill, remark } from "../../shared/dom.js";
 import { count, duration } from "../../shared/format.js";
 import { isSilent } from "../../shared/heartbeat.js";
 import { isCopy } from "../../shared/source.js";
@@ -78,11 +78,11 @@ export async function showLeases(place, signal) {
     const head = ["Lease", "Its keys", "Time"].map((name) => element("th", { scope: "col" }, name));
     fill(
       content,
-      element("p", { class: "quiet" }, "When a lease ends, its keys are deleted."),
+      remark("When a lease ends, its keys are deleted."),
       leases.length
         ? element("table", {}, element("thead", {}, element("tr", {}, head)), element("tbody", {}, rows))
-        : element("p", { class: "quiet" }, "There are no leases."),
-      leases.length > LEASES_MAX && element("p", { class: "quiet" }, `${count(leases.length - LEASES_MAX)} more leases`),
+        : remark("There are no leases."),
+      leases.length > LEASES_MAX && remark(`${count(leases.length - LEASES_MAX)} more leases`),
     );
   } catch (error) {
     if (!signal.aborted) {

@@ -4,7 +4,7 @@
 import { nameOf, toBytes, toParameter } from "../../shared/bytes.js";
 import { sql } from "../../shared/calls.js";
 import { backLink, breakable, button, showError } from "../../shared/components.js";
-import { addressOf, element, fill } from "../../shared/dom.js";
+import { addressOf, buttons, element, fill, notice, quiet } from "../../shared/dom.js";
 import { bytes, count, several, time } from "../../shared/format.js";
 import { mayWrite } from "../../shared/permissions.js";
 import { deadlineOf, readPair } from "../../shared/store.js";
@@ -14,10 +14,6 @@ import { follow } from "../../shared/watches.js";
 import { showLate } from "../time/changes.js";
 import { deleteKey, editValue } from "./editing.js";
 import { remainingOf } from "./leases.js";
-
-/** @import { Base64 } from "../../shared/bytes.js" */
-/** @import { Pair } from "../../shared/store.js" */
-/** @import { View } from "../../shared/views.js" */
 
 /** Follow a key until the signal is aborted. @param {HTMLElement} place @param {Base64} key @param {AbortSignal} signal */
 export async function showKey(place, key, signal) {
@@ -59,12 +55,10 @@ export async function showKey(place, key, signal) {
 
   /** @param {boolean} mayChange */
   function showActions(mayChange) {
-    return element(
-      "div",
-      { class: "buttons" },
+    return buttons(
       mayChange && button("Edit", () => change(editValue), { class: "primary" }),
       copyButton(async () => (await current()).value),
-      mayChange ? button("Delete", () => change(deleteKey)) : element("span", { class: "quiet" }, "You have read-only access."),
+      mayChange ? button("Delete", () => change(deleteKey)) : quiet("You have read-only access."),
     );
   }
 
@@ -82,7 +76,7 @@ export async function showKey(place, key, signal) {
 /** @param {Base64} key */
 function showNothing(key) {
   const versions = element("a", { href: addressOf("time", { key: toParameter(key) }) }, "its versions");
-  return element("p", { class: "notice" }, "There is no such key now. If there was one, see ", versions, ".");
+  return notice("There is no such key now. If there was one, see ", versions, ".");
 }
 
 /** @param {Pair} pair @param {View[]} views @param {AbortSignal} signal */

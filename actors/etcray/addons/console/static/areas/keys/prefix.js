@@ -3,13 +3,12 @@
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { backLink, breakable, showError } from "../../shared/components.js";
-import { addressOf, element, fill } from "../../shared/dom.js";
+import { addressOf, element, fill, remark } from "../../shared/dom.js";
 import { bytes, count, several } from "../../shared/format.js";
 import { levelsNow } from "../../shared/store.js";
 import { sizeOf } from "../../shared/tree.js";
 import { follow } from "../../shared/watches.js";
 
-/** @import { Base64 } from "../../shared/bytes.js" */
 /** @import { Range } from "../../shared/watches.js" */
 
 const CHILDREN_MAX = 200;
@@ -44,7 +43,7 @@ export async function showPrefix(place, prefix, signal) {
           content,
           element("p", {}, `${several(keys, "key")}${next ? "" : `, ${bytes(total)}`}, the largest first:`),
           element("table", {}, element("thead", {}, element("tr", {}, heads)), element("tbody", {}, rows)),
-          next && element("p", { class: "quiet" }, `These are the first ${CHILDREN_MAX}. The tree lists all of them.`),
+          next && remark(`These are the first ${CHILDREN_MAX}. The tree lists all of them.`),
         );
         return revision;
       },

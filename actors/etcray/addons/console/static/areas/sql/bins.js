@@ -5,7 +5,6 @@ import { DAY, numberText } from "../../shared/axes.js";
 import { duration } from "../../shared/format.js";
 import { bisector, min } from "../../vendor/d3.js";
 
-/** @import { Kind } from "../../shared/axes.js" */
 /** @import { Point } from "../../shared/chart.js" */
 
 const BINS_MAX = 60;

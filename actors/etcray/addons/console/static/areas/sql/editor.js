@@ -3,7 +3,7 @@
  *
  * Tab accepts a completion. Enter does so only after Ctrl+Space or an arrow key; otherwise it starts a new line.
  */
-import { element, fill } from "../../shared/dom.js";
+import { element, fill, quiet } from "../../shared/dom.js";
 import { complete, wordAt } from "./completion.js";
 import { tables } from "./schema.js";
 
@@ -62,7 +62,7 @@ export function makeEditor(run, signal) {
           "li",
           { role: "option", id: `completion-${place}`, onpointerdown: (event) => accept(event, place) },
           element("span", { class: "mono" }, choice.text),
-          element("span", { class: "quiet" }, choice.note),
+          quiet(choice.note),
         ),
       ),
     );

@@ -2,10 +2,8 @@
  * A result as a grid. Only the visible rows are in the DOM.
  */
 import { nameOf } from "../../shared/bytes.js";
-import { element, fill } from "../../shared/dom.js";
+import { element, fill, quiet } from "../../shared/dom.js";
 import { count } from "../../shared/format.js";
-
-/** @import { SqlAnswer } from "../../shared/calls.js" */
 
 const ROW_PIXELS = 26;
 const BEYOND = 8;
@@ -37,7 +35,7 @@ export function textOf(value, type) {
 /** @param {any} value @param {string} type */
 function show(value, type) {
   if (value === null) {
-    return element("span", { class: "quiet" }, "NULL");
+    return quiet("NULL");
   }
   const moment = type === "TIMESTAMP WITH TIME ZONE" ? Date.parse(value) : NaN;
   if (!Number.isNaN(moment)) {

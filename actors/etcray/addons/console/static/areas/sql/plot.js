@@ -2,13 +2,11 @@
  * A result as a plot. The column types determine the available choices.
  */
 import { BARS_MAX, SERIES_MAX, bars, lines } from "../../shared/chart.js";
-import { element, fill } from "../../shared/dom.js";
+import { buttons, element, fill } from "../../shared/dom.js";
 import { count, several } from "../../shared/format.js";
 import { makeBins } from "./bins.js";
 import { isNumber, isTime, textOf } from "./grid.js";
 
-/** @import { SqlAnswer } from "../../shared/calls.js" */
-/** @import { Kind } from "../../shared/axes.js" */
 /** @import { Point } from "../../shared/chart.js" */
 
 const NOTHING = -1;
@@ -53,7 +51,7 @@ export function makePlot(answer) {
   }
 
   draw();
-  return element("div", { class: "plot" }, element("div", { class: "buttons" }, labels), drawing);
+  return element("div", { class: "plot" }, buttons(labels), drawing);
 }
 
 /** @param {...(string | false)} sentences */

@@ -4,7 +4,7 @@
 import { endOfPrefix, fromText, toText } from "../../shared/bytes.js";
 import { call } from "../../shared/calls.js";
 import { dialog, tell } from "../../shared/components.js";
-import { element, fill } from "../../shared/dom.js";
+import { element, fill, remark } from "../../shared/dom.js";
 import { ChangedError, remove as removeKey, write } from "../../shared/store.js";
 
 export const PREFIX = "/etcray/console/queries/";
@@ -31,7 +31,7 @@ export async function readSaved(signal) {
  */
 export async function save(query, before) {
   const name = element("input", { required: true, pattern: ".*\\S.*", maxlength: 200, value: before?.name, autofocus: true });
-  const about = element("p", { class: "quiet" }, "It is stored as a key under ", element("code", {}, PREFIX), ", visible to all who can read that prefix.");
+  const about = remark("It is stored as a key under ", element("code", {}, PREFIX), ", visible to all who can read that prefix.");
   let saved = before;
   let replaced = before;
   const run = async () => {

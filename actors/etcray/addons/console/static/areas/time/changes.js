@@ -3,16 +3,15 @@
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { breakable, button, copy, showError } from "../../shared/components.js";
-import { element, fill, go } from "../../shared/dom.js";
+import { caution, element, fill, go, quiet } from "../../shared/dom.js";
 import { count, several, time } from "../../shared/format.js";
 import { AFTER, BEFORE, isPublic, MASK } from "../../shared/masking.js";
 import { addressOfChange } from "./addresses.js";
 import { fold } from "./folding.js";
 import { changeLog, positionOf, searchChanges } from "./past.js";
 
-/** @import { Base64 } from "../../shared/bytes.js" */
 /** @import { Group } from "./folding.js" */
-/** @import { Entry, Field } from "./past.js" */
+/** @import { Field } from "./past.js" */
 
 const CHANGES_MAX = 500;
 /** The suggestions are read again if they are older than this. */
@@ -61,10 +60,10 @@ export class Changes {
     this.element = element(
       "div",
       { class: "change-log" },
-      element("button", { type: "button", class: "back link", onclick: () => go({ tree: 1 }) }, "Choose a key or prefix"),
+      element("button", { class: "back link", onclick: () => go({ tree: 1 }) }, "Choose a key or prefix"),
       this.#inputs.map(({ name }) => element("datalist", { id: `names-${name}` })),
       element("div", { class: "buttons filters" }, this.#title, this.#inputs.map((input) => element("label", {}, `${input.name} `, input)), share),
-      element("div", { class: "buttons categories" }, element("span", { class: "quiet" }, "Also show"), this.#boxes.map((one) => one.label)),
+      element("div", { class: "buttons categories" }, quiet("Also show"), this.#boxes.map((one) => one.label)),
       this.#summary,
       this.#list,
     );
@@ -125,7 +124,7 @@ export class Changes {
 
   /** @param {URLSearchParams} address @param {Base64} prefix */
   #showForm(address, prefix) {
-    const all = element("button", { type: "button", class: "link", onclick: () => go({ prefix: null }) }, "all keys");
+    const all = element("button", { class: "link", onclick: () => go({ prefix: null }) }, "all keys");
     fill(this.#title, prefix ? [element("span", { class: "mono" }, breakable(nameOf(prefix))), " ", all] : "All keys");
     const before = new URLSearchParams(this.#address ?? "");
     for (const input of this.#inputs) {
@@ -160,7 +159,7 @@ export class Changes {
     fill(
       this.#summary,
       element("p", {}, changes.length ? `${several(changes.length, "change")}, oldest first.` : "No changes.", others, rest),
-      warnings.map((warning) => element("p", { class: "notice warn" }, warning)),
+      warnings.map((warning) => caution(warning)),
     );
   }
 
@@ -173,7 +172,7 @@ export class Changes {
     const bodies = folded.map((one) => showEntry(one, address));
     const labels = folded.map(({ full_kind, action }) => `${full_kind} ${{ created: "creation", changed: "change" }[action] ?? "deletion"}`);
     const counts = [...new Set(labels)].map((label) => several(labels.filter((one) => one === label).length, label));
-    const toggle = element("button", { type: "button", class: "link fold" }, `followed by ${counts.join(", ")}`);
+    const toggle = element("button", { class: "link fold" }, `followed by ${counts.join(", ")}`);
     const render = () => {
       const isOpen = this.#opened.has(row.mod_revision);
       toggle.ariaExpanded = String(isOpen);
@@ -208,11 +207,11 @@ export class Changes {
 /** @param {Entry} row @param {URLSearchParams} address @param {HTMLElement} [toggle] */
 function showEntry(row, address, toggle) {
   if (row.entry !== "change") {
-    const note = element("p", { class: "notice warn" }, element("b", {}, `${row.entry}: `), row.note);
+    const note = caution(element("b", {}, `${row.entry}: `), row.note);
     return element("tbody", { class: "mark" }, element("tr", {}, element("td", { colspan: 4 }, note)));
   }
   const filter = (/** @type {string} */ name, /** @type {string} */ value) =>
-    element("button", { type: "button", class: "filter", title: `Only this ${name}`, onclick: () => go({ [name]: value }) }, value);
+    element("button", { class: "filter", title: `Only this ${name}`, onclick: () => go({ [name]: value }) }, value);
   const href = addressOfChange(address, toParameter(row.key), row.mod_revision);
   const link = element("a", { href, class: "mono", title: nameOf(row.key) }, breakable(row.full_kind ? row.name : nameOf(row.key)));
   const what = row.full_kind ? [filter("kind", row.full_kind), " ", row.namespace && [filter("namespace", row.namespace), "/"]].flat() : [];
@@ -225,8 +224,8 @@ function showEntry(row, address, toggle) {
       {},
       element("td", {}, time(row.committed_at), showLate(row.time_source)),
       element("td", {}, element("span", { class: `change ${row.action}` }, row.action)),
-      element("td", { class: "what" }, what, link, element("span", { class: "quiet" }, ` revision ${row.mod_revision}`)),
-      element("td", {}, row.manager ? filter("manager", row.manager) : row.full_kind && element("span", { class: "quiet" }, "unknown")),
+      element("td", { class: "what" }, what, link, quiet(` revision ${row.mod_revision}`)),
+      element("td", {}, row.manager ? filter("manager", row.manager) : row.full_kind && quiet("unknown")),
     ),
     details.length > 0 && element("tr", { class: "fields" }, element("td", { colspan: 2 }), element("td", { colspan: 2 }, details)),
   );

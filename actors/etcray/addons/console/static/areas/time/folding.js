@@ -6,7 +6,6 @@
  * Every other change keeps its own row. Kubernetes records no manager for a deletion, so numbers and times decide those.
  */
 
-/** @import { Entry } from "./past.js" */
 /** @typedef {{ row: Entry, folded: Entry[] }} Group */
 /**
  * @typedef {object} Expectation

@@ -4,11 +4,11 @@
  * A slider's steps are the borders between the histogram's bars, so both have the same axis of time.
  */
 import { button } from "../../shared/components.js";
-import { element, fill, go } from "../../shared/dom.js";
+import { buttons, element, fill, go } from "../../shared/dom.js";
 import { count, time } from "../../shared/format.js";
 import { BARS } from "./past.js";
 
-/** @import { Extent, Point } from "./past.js" */
+/** @import { Point } from "./past.js" */
 
 const MINUTE_MS = 60_000;
 const UNITS_MS = { m: MINUTE_MS, h: 60 * MINUTE_MS, d: 1440 * MINUTE_MS };
@@ -141,7 +141,7 @@ export class Writes {
       this.#mark([0, 0], "dragged");
     });
     const recent = Object.entries(RECENT).map(([text, since]) => button(text, () => select(since, null, `${since},now`)));
-    const ranges = element("div", { class: "buttons" }, recent, button("All", () => select("0", null, null)));
+    const ranges = buttons(recent, button("All", () => select("0", null, null)));
     this.element = element("div", { class: "moment writes" }, element("div", {}, "Writes"), this.#bars, element("div", { class: "span" }, ranges, this.#span));
   }
 

@@ -5,9 +5,6 @@ import { endOfPrefix, fromBytes, nameOf, toBytes, toText } from "../../shared/by
 import { sql } from "../../shared/calls.js";
 import { CallError } from "../../shared/gateway.js";
 
-/** @import { Base64 } from "../../shared/bytes.js" */
-/** @import { Load } from "../../shared/tree.js" */
-
 export const BARS = 150;
 const SLASH = 0x2f;
 /** The most prefixes of a name that `knownAt` tries. */

@@ -4,7 +4,7 @@
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { breakable, button, showError } from "../../shared/components.js";
 import { showDifference } from "../../shared/comparison.js";
-import { addressOf, element, fill, go } from "../../shared/dom.js";
+import { addressOf, caution, element, fill, go, notice, quiet } from "../../shared/dom.js";
 import { count, several, time } from "../../shared/format.js";
 import { mayWrite } from "../../shared/permissions.js";
 import { hasPassed, readPair } from "../../shared/store.js";
@@ -15,8 +15,7 @@ import { listOf } from "./addresses.js";
 import { showFields, showLate } from "./changes.js";
 import { changeAt, lastRevisionOf, valueAt, versionsOf } from "./past.js";
 
-/** @import { Base64 } from "../../shared/bytes.js" */
-/** @import { Entry, Version } from "./past.js" */
+/** @import { Version } from "./past.js" */
 /** @typedef {{ earlier: number, later: number, showsSecrets: boolean }} Choice The compared revisions, and whether Secrets are unmasked. */
 
 /** A link alone does not unmask a Secret, because its reader did not ask for that. */
@@ -36,7 +35,7 @@ export async function showVersions(place, key, address, until, signal) {
   const content = element("div", { class: "content" });
   const now = element("a", { href: addressOf("keys", { key: toParameter(key) }) }, "See it as it is now");
   const back = () => location.assign(addressOf("time", Object.fromEntries(listOf(address))));
-  const frame = () => fill(place, element("div", {}, element("button", { type: "button", class: "link", onclick: back }, "← back to the changes")), element("h2", { class: "mono" }, breakable(nameOf(key))), element("p", {}, now), content);
+  const frame = () => fill(place, element("div", {}, element("button", { class: "link", onclick: back }, "← back to the changes")), element("h2", { class: "mono" }, breakable(nameOf(key))), element("p", {}, now), content);
   try {
     const newest = await lastRevisionOf(key, until, signal);
     content.dataset.shows = `${newest} ${address}`;
@@ -49,10 +48,10 @@ export async function showVersions(place, key, address, until, signal) {
     const shown = [...place.querySelectorAll(".version-list")].find((one) => one.getAttribute("data-key") === key);
     const loaded = shown?.querySelectorAll("tbody tr").length ?? 0;
     const [found, isWritable] = await Promise.all([read(until, Math.max(VERSIONS_MAX, loaded)), mayWrite(key, signal)]);
-    const gaps = found.gaps.map((note) => element("p", { class: "notice warn" }, note));
+    const gaps = found.gaps.map((note) => caution(note));
     if (!newest) {
       const text = gaps.length ? "The history has no version of this key" : "This key did not exist";
-      fill(content, element("p", { class: "notice" }, `${text} up to the time selected above.`), gaps);
+      fill(content, notice(`${text} up to the time selected above.`), gaps);
       frame();
       return;
     }
@@ -117,8 +116,8 @@ function showOptions(kind, withStatus, hidden, showsSecrets) {
   return element(
     "div",
     { class: "buttons categories" },
-    element("span", { class: "quiet" }, "Also show"),
-    element("label", {}, status, " Status ", hidden !== undefined && element("span", { class: "quiet" }, `(${count(hidden)} hidden)`)),
+    quiet("Also show"),
+    element("label", {}, status, " Status ", hidden !== undefined && quiet(`(${count(hidden)} hidden)`)),
     kind === "Secret" && element("label", {}, secrets, " The Secret's values"),
   );
 }
@@ -175,7 +174,7 @@ async function compare(place, key, { earlier, later, showsSecrets }, signal) {
   const values = [before, after].map((found, side) => showPastValue(found, sides[side], showsSecrets));
   if (before?.value === null || after?.value === null) {
     const erased = before?.value === null ? earlier : later;
-    fill(place, values, element("p", { class: "notice" }, `No comparison: the value at revision ${count(erased)} was erased, redacted or dropped.`));
+    fill(place, values, notice(`No comparison: the value at revision ${count(erased)} was erased, redacted or dropped.`));
     return;
   }
   const [oldText, newText] = textsOf(sides, showsSecrets);
@@ -183,8 +182,8 @@ async function compare(place, key, { earlier, later, showsSecrets }, signal) {
     [before, after][side] === null ? `revision ${count(revision)}: no such key` : `revision ${count(revision)}`,
   );
   const isHidden = before && after && before.value !== after.value && oldText === newText;
-  const notice = isHidden && element("p", { class: "notice" }, "The values differ in what is masked or left out here.");
-  fill(place, values, notice, await showDifference(oldText, newText, [titles[0], titles[1]], signal));
+  const masked = isHidden && notice("The values differ in what is masked or left out here.");
+  fill(place, values, masked, await showDifference(oldText, newText, [titles[0], titles[1]], signal));
 }
 
 /** @param {Base64} key @param {number} revision @param {AbortSignal} signal */
