@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from itertools import permutations
 from random import Random
 
 import msgspec
@@ -137,4 +138,16 @@ def test_a_comparison_has_or_counts_all_lines_of_both_sides_in_order():
 def test_a_whole_value_that_is_json_is_not_shown_as_a_string():
     assert lines_of(b'{"v":0}', b"77") == ['{"v":0} → 77']
     assert lines_of(b"true", b"true ") == ['true → "true "']
-    assert lines_of(b"1", b'"1"') == [r'1 → "\"1\""']
+    assert lines_of(b"1", b'"1"') == ['1 → "1"']
+    assert lines_of(b'"77"', b"77") == ['"77" → 77']
+    assert lines_of(None, b'"true"') == ['+ "true"']
+
+
+def test_two_different_whole_values_never_read_the_same():
+    texts = ["1", "1.0", "01", "1 ", "true", "True", "null", "a", "é", "", "[1]", '{"v":0}']
+    for _ in range(2):
+        texts = list({*texts, *(json.dumps(text, ensure_ascii=False) for text in texts)})
+    for old, new in permutations(texts, 2):
+        for line in lines_of(old.encode(), new.encode()):
+            before, _, after = line.partition(" → ")
+            assert before != after, (old, new)

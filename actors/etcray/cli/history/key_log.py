@@ -192,22 +192,11 @@ def field_lines(field: Field) -> list[str]:
     """Format a changed field as `spec.replicas: 2 → 0`, or as its path and the lines that differ."""
     if field.lines is not None:
         return [f"{field.path}:", *(f"  {line}" for line in field.lines)] if field.path else field.lines
-    old, new = (one if field.path or one is None else _as_stored(one) for one in (field.old, field.new))
     if not field.path and field.change != "changed":
-        return [f"+ {new}" if old is None else f"- {old}"]
-    sides = " → ".join("(none)" if one is None else one for one in (old, new))
+        return [f"+ {field.new}" if field.old is None else f"- {field.old}"]
+    sides = " → ".join("(none)" if one is None else one for one in (field.old, field.new))
     path = f"{field.path} (order)".lstrip() if field.change == "reordered" else field.path
     return [f"{path}: {sides}" if path else sides]
-
-
-def _as_stored(shown: str) -> str:
-    """A whole value that is compared as text comes in quotes. JSON, such as the number 77, needs none."""
-    try:
-        text = json.loads(shown)
-        is_json = isinstance(text, str) and not isinstance(json.loads(text), str)
-    except (RecursionError, ValueError):
-        return shown
-    return str(text) if is_json and text.isprintable() and text == text.strip() else shown
 
 
 def _kubernetes_object(value: bytes | None, revision: int | None) -> dict[str, Any] | None:

@@ -44,9 +44,6 @@ IDENTIFIERS: Final = (
 _STATUS: Final = re.compile(r"status($|[.\[])")
 _PLAIN_NAME: Final = re.compile(r"[A-Za-z_][\w-]*")
 _PLAIN_IDENTIFIER: Final = re.compile(r"[\w./:-]+")
-_SCALAR: Final = re.compile(
-    r'true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?|"([^"\\\x00-\x1f]|\\[^\x00-\x1f])*+"'
-)
 _ABSENT: Final = object()
 _encode: Final = msgspec.json.Encoder(order="sorted").encode
 _Difference = tuple[str, str, Any, Any]
@@ -98,12 +95,21 @@ def compare(
 
 
 def _as_stored(text: Any, other: Any) -> Any:
-    """A JSON number, string or constant gets no further quotes, unless it would then read like the other
-    value, or that is shown as lines."""
-    if text is _ABSENT or not _SCALAR.fullmatch(text):
+    """JSON gets no further quotes, unless it would then read like the other value, or that is shown as
+    lines."""
+    if text is _ABSENT or not _is_line_of_json(text):
         return text
-    is_plain = other is not _ABSENT and not _SCALAR.fullmatch(other)
-    return text if is_plain and ("\n" in other or _text(other) == text) else msgspec.Raw(text)
+    is_plain = other is not _ABSENT and not _is_line_of_json(other)
+    return text if is_plain and ("\n" in other or _text(other) == text) else msgspec.Raw(text.encode())
+
+
+def _is_line_of_json(text: str) -> bool:
+    """Without quotes, spaces at an end and control characters could not be seen."""
+    try:
+        msgspec.json.decode(text, type=msgspec.Raw)
+    except (msgspec.DecodeError, RecursionError):
+        return False
+    return text.isprintable() and text == text.strip()
 
 
 def side_by_side(old: str, new: str) -> list[str | tuple[Cell, Cell]]:
