@@ -152,10 +152,11 @@ export class Writes {
     }
     this.#extent = extent;
     const most = Math.max(1, ...extent.bars);
+    const seconds = count(Number(((extent.ends - extent.begins) / extent.bars.length / 1000).toPrecision(3)));
     const bars = extent.bars.map((writes, at) => {
       const inside = element("div");
-      inside.style.height = writes ? `${Math.max(8, 100 * Math.sqrt(writes / most))}%` : "0";
-      return element("div", { title: `${count(writes)} writes from ${new Date(timeAt(extent, at)).toLocaleString("sv")} on. Drag to zoom.` }, inside);
+      inside.style.height = writes ? `max(2px, ${(100 * writes) / most}%)` : "0";
+      return element("div", { title: `${count(writes)} writes in the ${seconds} s from ${new Date(timeAt(extent, at)).toLocaleString("sv")} on. Drag to zoom.` }, inside);
     });
     fill(this.#bars, bars);
     this.#mark(marked.map((ms) => borderAt(extent, ms)), "in");

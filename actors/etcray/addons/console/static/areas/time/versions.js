@@ -193,7 +193,7 @@ async function restoreVersion(key, revision, signal) {
     throw new Error(`The value at revision ${count(revision)} is no longer in the history.`);
   }
   if (await hasPassed(past.lease)) {
-    throw new Error(`The entry of revision ${count(revision)} had a TTL, which has ended.`);
+    throw new Error(`Not restored: the TTL of revision ${count(revision)} has ended. To use its value, copy it and write it anew.`);
   }
   const { pair } = await readPair(key, signal);
   const known = pair ?? { key, value: "", mod_revision: 0, create_revision: 0, version: 0, lease: "0" };
