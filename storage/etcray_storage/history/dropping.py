@@ -134,7 +134,7 @@ def sweep(
 ) -> Replacement:
     """Advance the horizons towards `wanted`, as far as the limits of one sweep allow. The caller discards the
     result if it was cancelled. Raises StorageCorruptError or StorageFullError."""
-    changed, reached = _changed_keys(directory, parts, swept, wanted)
+    changed, reached = _keys_to_thin(directory, parts, swept, wanted)
     is_gone = compute.and_(
         changed["tombstone"], compute.less(changed["main"], horizons_of(_of_rows(reached), changed["key"]))
     )
@@ -160,7 +160,7 @@ def _of_rows(of_keys: Horizons) -> Horizons:
     return tuple(sorted([*(one for one in of_keys if one.prefix != IMPORT_MARKER), marker]))
 
 
-def _changed_keys(
+def _keys_to_thin(
     directory: Path, parts: Sequence[Part], swept: Horizons, wanted: Horizons
 ) -> tuple[pa.Table, Horizons]:
     """The newest row of each key between its old and its new horizon, in KEYS_SCHEMA, and these new horizons.
