@@ -42,6 +42,36 @@ def test_a_key_behind_many_others_is_found_in_the_tree(page: Page, client: Clien
     page.wait("document.querySelector('.tree [aria-selected=true]')?.innerText.includes('280')")
 
 
+REVEAL_BESIDE_REFRESHES = """(async () => {
+  const { Tree } = await import(new URL("shared/tree.js", document.querySelector("script[src]").src));
+  const missed = [];
+  for (let seed = 1; seed <= 40; seed++) {
+    let [state, names] = [seed * 7919, []];
+    const pause = () => new Promise((go) => setTimeout(go, (state = (state * 48271) % 2147483647) % 8));
+    const load = async (prefix, start, limit) => {
+      const rest = names.filter((name) => name >= atob(start));
+      await pause();
+      const children = rest.slice(0, limit).map((name) => ({ name: btoa(name), keys: 1, size: 1 }));
+      return { revision: 1, keys: rest.length, children, next: btoa(rest[limit] ?? "") };
+    };
+    const tree = new Tree(load, () => {}, "Keys");
+    tree.element.style.cssText = "position: fixed; top: 0; height: 300px; width: 300px";
+    document.body.append(tree.element);
+    await tree.start();
+    names = Array.from({ length: 300 }, (_, number) => `k${100 + number}`);
+    const refreshes = Array.from({ length: seed % 4 }, () => pause().then(() => tree.refresh()));
+    await Promise.all([pause().then(() => tree.reveal(btoa("k380"))), ...refreshes]);
+    if (!tree.element.querySelector("[aria-selected=true]")) missed.push(seed);
+    tree.element.remove();
+  }
+  return missed;
+})()"""
+
+
+def test_a_key_that_is_newer_than_the_tree_is_found_beside_refreshes(page: Page) -> None:
+    assert page.run(REVEAL_BESIDE_REFRESHES) == []
+
+
 def test_the_tree_is_used_without_a_mouse(page: Page, client: Client) -> None:
     client.put("/keyboard/a/b", "found")
     page.wait_for_text("/", ".tree")

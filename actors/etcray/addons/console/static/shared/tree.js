@@ -39,7 +39,8 @@ export class Tree {
   /** @type {Base64 | null} */
   #chosen = null;
   #active = 0;
-  #loading = "";
+  /** @type {Promise<Level> | null} The further page that is being loaded. */
+  #loading = null;
   #reads = 0;
   /** @type {WeakMap<Level, number>} The order in which the levels were requested. */
   #order = new WeakMap();
@@ -110,23 +111,25 @@ export class Tree {
   }
 
   /**
-   * Load more pages of a level until the child is found, up to `PAGES_SEARCHED` pages.
+   * Load more pages of a level until the child is found, up to `PAGES_SEARCHED` pages. A level that lacks it is
+   * first read again, because the child may be newer.
    * @param {Base64} prefix
    * @param {Base64} name
    */
   async #find(prefix, name) {
-    for (let pages = 0; pages < PAGES_SEARCHED; pages++) {
-      const level = this.#levels.get(prefix);
-      if (!level?.next || level.children.some((child) => child.name === name)) {
-        return;
-      }
+    const isFound = () => this.#levels.get(prefix)?.children.some((child) => child.name === name);
+    if (!isFound()) {
+      await this.#read(prefix);
+    }
+    for (let pages = 0; pages < PAGES_SEARCHED && !isFound() && this.#levels.get(prefix)?.next; pages++) {
+      await this.#loading;
       await this.#more(prefix);
     }
   }
 
   /** Read a level and all expanded levels under it. @param {Base64} prefix @returns {Promise<number>} Their oldest revision. */
   async #reload(prefix) {
-    const level = await this.#read(prefix, Math.max(PAGE, this.#levels.get(prefix)?.children.length ?? 0));
+    const level = await this.#read(prefix);
     let { revision } = level;
     for (const child of level.children) {
       if (child.is_prefix && this.#open.has(child.name)) {
@@ -136,11 +139,12 @@ export class Tree {
     return revision;
   }
 
-  /** @param {Base64} prefix @param {number} wanted */
-  async #read(prefix, wanted) {
+  /** Read as many children as are loaded. Their number may grow meanwhile. @param {Base64} prefix */
+  async #read(prefix) {
+    const wanted = () => Math.max(PAGE, this.#levels.get(prefix)?.children.length ?? 0);
     const order = ++this.#reads;
-    const level = await this.#load(prefix, "", Math.min(wanted, PAGE_MAX));
-    while (level.next && level.children.length < wanted) {
+    const level = await this.#load(prefix, "", Math.min(wanted(), PAGE_MAX));
+    while (level.next && level.children.length < wanted()) {
       const more = await this.#load(prefix, level.next, PAGE_MAX);
       level.children.push(...more.children);
       level.next = more.next;
@@ -197,13 +201,13 @@ export class Tree {
     if (!level?.next || this.#loading) {
       return;
     }
-    this.#loading = prefix;
+    this.#loading = this.#load(prefix, level.next, PAGE_MAX);
     try {
-      const more = await this.#load(prefix, level.next, PAGE_MAX);
+      const more = await this.#loading;
       level.children.push(...more.children);
       level.next = more.next;
     } finally {
-      this.#loading = "";
+      this.#loading = null;
     }
     this.#flatten();
   }
