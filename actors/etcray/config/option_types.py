@@ -184,7 +184,7 @@ def _limited_age(text: str, unlimited: str = OFF) -> int:
     try:
         return parse_seconds(text)
     except OptionsError as error:
-        raise OptionsError(f"{error}. To keep everything, write {unlimited}") from error
+        raise OptionsError(f"{error}. If you want no limit, write {unlimited}") from error
 
 
 def show_age(seconds: int | None) -> str:
