@@ -23,7 +23,7 @@ from etcray.protocol.erasing import EraseRequest
 from etcray.protocol.spec import NO_UPKEEP, HistorySpec
 from etcray_storage.backup.manifests import read_backups
 from etcray_storage.errors import DataDirectoryError, StorageFullError
-from etcray_storage.history import erasing
+from etcray_storage.history import rewriting
 from etcray_storage.history.erasing import request_erasure
 from tests.cluster.test_launch_checks import make_spec
 from tests.history.local_history import LocalLink, ask_sql, rows_from, serving_history
@@ -219,7 +219,7 @@ def test_an_erasure_on_a_full_disk_says_so_blocks_queries_and_is_finished_later(
         served.kv.put("/s/a", OLD)
         served.kv.put("/s/a", NEW)
         with monkeypatch.context() as patched:
-            patched.setattr(erasing, "write_part", fail)
+            patched.setattr(rewriting, "write_part", fail)
             problem = served.service.erase(EraseRequest(key=b"/s/a")).problem
             assert "no space left" in problem
             assert "The erasure is recorded" in problem
