@@ -32,6 +32,7 @@ from etcray.runtime import run_file, state_file
 from etcray.support.release import VERSION
 from etcray_bench import failures
 from etcray_storage.protocol import deadlines, versions
+from tests.elections import LONG_ELECTION_MS
 from tests.upgrade.releases import (
     NEWEST_OLDER_VERSION,
     OLDER,
@@ -109,13 +110,14 @@ class Installation:
         return json.loads(self.etcray("status", "--json"))
 
     def status_once_started(self):
-        """`up` does not wait for the history."""
+        """`up` does not wait for the history, or for more members than a quorum."""
 
         def attempt():
             status = self.status()
-            return status["history"]["phase"] == "serving" and status
+            is_whole = all(one["phase"] == "serving" and one["ready"] for one in status["members"])
+            return is_whole and status["history"]["phase"] == "serving" and status
 
-        return wait_for(attempt, "the history")
+        return wait_for(attempt, "all members and the history")
 
 
 def check_out(directory, release):
@@ -324,6 +326,8 @@ def test_the_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_
     machine, released = Installation(tmp_path), check_out(tmp_path / "released", RELEASED)
     machine.install(*released, version=RELEASED_VERSION)
     up = "up", "--detach", f"--data-dir={tmp_path}/data", "--listen=127.0.0.1:0", "--gateways=2"
+    # The release's `restart`, which does the rollback, refuses during an election.
+    up += (f"--election-timeout={LONG_ELECTION_MS}",)
     if held < RELEASED_CLUSTER_VERSION:
         up += f"--cluster-version={held}", "--hold-cluster-version"
     machine.etcray(*up, "--audit=16M", "--max-txn-ops=77", f"--backup-dir={tmp_path}/backups")
