@@ -33,7 +33,7 @@ QUERIES = (
     *("FROM history", "FROM history_with_previous", "FROM kv", "FROM kv_at(20)", "FROM changes(10, 30)"),
     *("FROM kv_as_of(make_timestamptz(1150000))", "FROM lifetimes", "FROM prefixes(2)"),
     "FROM history_of('/a/.etcray/1f-2')",
-    "FROM history_with_previous ORDER BY mod_revision DESC LIMIT 30",
+    "FROM history_with_previous ORDER BY mod_revision DESC, key LIMIT 30",
     "FROM change_log(\"show\" := 'all')",
     "FROM change_log(newest := 3)",
 )
