@@ -13,6 +13,7 @@ import msgspec
 
 from etcray_bench.results.predictions import predictions_of
 from etcray_bench.results.records import Environment, Plan, Point, Run, Sample
+from etcray_bench.results.schema import RAFT_TABLES
 from etcray_bench.results.store import ResultsError, opened
 
 Record = TypeVar("Record")
@@ -28,7 +29,7 @@ def _of_sample(table: str, order: str) -> str:
 
 SAMPLES: Final = f"""
 SELECT *, {_of_sample("roles", "role")}, {_of_sample("series", "at_seconds")},
-       {_of_sample("events", "at_seconds")}, {_of_sample("figures", "name")}
+       {_of_sample("events", "at_seconds, each.rowid")}, {_of_sample("figures", "name")}
 FROM samples WHERE run_id = ? ORDER BY point_id, repetition
 """
 
@@ -80,9 +81,12 @@ def _made(record: type[Record], row: dict[str, Any], **more: Any) -> Record:
 
 def _run(connection: duckdb.DuckDBPyConnection, row: dict[str, Any]) -> Run:
     samples: dict[int, list[Sample]] = {}
-    conditions = _conditions(connection, row["run_id"])
+    conditions = _by_sample(connection, "conditions", row["run_id"])
+    raft = {table: _by_sample(connection, table, row["run_id"]) for table in RAFT_TABLES}
     for each in _rows(connection, SAMPLES, row["run_id"]):
-        each["conditions"] = conditions.get((each["point_id"], each["repetition"]), {})
+        key = each["point_id"], each["repetition"]
+        each["conditions"] = json.loads(conditions[key][0]["conditions"]) if key in conditions else {}
+        each.update({table: rows.get(key, ()) for table, rows in raft.items()})
         samples.setdefault(each["point_id"], []).append(_sample(each))
     points = _rows(connection, "SELECT * FROM points WHERE run_id = ? ORDER BY point_id", row["run_id"])
     return Run(
@@ -102,11 +106,15 @@ def _run(connection: duckdb.DuckDBPyConnection, row: dict[str, Any]) -> Run:
     )
 
 
-def _conditions(connection: duckdb.DuckDBPyConnection, run_id: int) -> dict[tuple[int, int], Any]:
-    if ("conditions",) not in connection.execute("SHOW TABLES").fetchall():
-        return {}
-    rows = _rows(connection, "SELECT * FROM conditions WHERE run_id = ?", run_id)
-    return {(row["point_id"], row["repetition"]): json.loads(row["conditions"]) for row in rows}
+def _by_sample(
+    connection: duckdb.DuckDBPyConnection, table: str, run_id: int
+) -> dict[tuple[int, int], list[dict[str, Any]]]:
+    """The rows of a table that older files lack, by point and repetition, in the order of their writing."""
+    found: dict[tuple[int, int], list[dict[str, Any]]] = {}
+    if (table,) in connection.execute("SHOW TABLES").fetchall():
+        for row in _rows(connection, f"SELECT * FROM {table} WHERE run_id = ? ORDER BY rowid", run_id):
+            found.setdefault((row["point_id"], row["repetition"]), []).append(row)
+    return found
 
 
 def _sample(row: dict[str, Any]) -> Sample:

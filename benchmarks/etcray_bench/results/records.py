@@ -61,6 +61,17 @@ HEALED: Final = "healed"
 """The end of a fault. Events of any other name are faults."""
 
 
+SIMULATED: Final = "simulated"
+"""The `system` of a sample that was simulated."""
+
+MESSAGES_PER_REQUEST: Final = "raft_messages_per_request"
+RAY_CALLS_PER_REQUEST: Final = "ray_calls_per_request"
+BYTES_PER_REQUEST: Final = "bytes_per_request"
+SYNCS_PER_REQUEST: Final = "syncs_per_request"
+"""This and the three above are names of figures."""
+
+
+@loads_older_pickles()
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Event:
     """Something that happened during a sample."""
@@ -68,6 +79,50 @@ class Event:
     at_seconds: float
     name: str
     detail: str = ""
+    members: tuple[str, ...] = ()
+    """The names of the members that a fault hit. The fault lasts until the next HEALED that names them."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemberEvent:
+    """A row of `raft_events`. A sample's rows begin with the `role` that each member had at its start."""
+
+    at_seconds: float
+    member: str
+    event: str
+    """The value of a `RaftEvent.kind`."""
+    term: int
+    role: str
+    """The member's role after the event."""
+    peer: str = ""
+    index: int = 0
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TracedMessage:
+    """One Raft message. `results.messages.traced` builds it."""
+
+    sent_seconds: float
+    received_seconds: float | None
+    """None if the message was lost, or its arrival is unknown."""
+    sender: str
+    receiver: str
+    kind: str
+    term: int
+    index: int = 0
+    entries: int = 0
+    bytes: int = 0
+    is_refusal: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Lag:
+    """How many entries of the leader's log a follower has not acknowledged."""
+
+    at_seconds: float
+    member: str
+    entries: int
 
 
 @loads_older_pickles()
@@ -96,6 +151,9 @@ class Sample:
     """Every option of the cluster and the load that were run, defaults included. Older files have none."""
     verified_keys: int = field(default=0, compare=False)
     """The keys that matched the acknowledged writes after the load. Shown as progress, and not stored."""
+    raft_events: tuple[MemberEvent, ...] = ()
+    messages: tuple[TracedMessage, ...] = ()
+    lag: tuple[Lag, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,6 +172,7 @@ class Point:
         return ", ".join(f"{name} {value}" for name, value in self.variables.items())
 
 
+@loads_older_pickles()
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
     """What a run was asked to do. Only a run with the same plan can be resumed."""
@@ -148,6 +207,10 @@ class Plan:
     """A hash of the user's code, so that a run is not resumed after that has changed."""
     command: str = ""
     """The shell command that repeats the run; empty if a program began it. Resuming ignores it."""
+    is_simulated: bool = False
+    """Raft ran in virtual time. Each repetition is then a seed."""
+    trace_seconds: float = 0.0
+    """The length of the window in which messages are traced; 0: none are."""
 
     def encode(self) -> str:
         return msgspec.json.encode(self, order="sorted").decode()
@@ -199,3 +262,7 @@ class Run:
     @property
     def experiment(self) -> str:
         return self.plan.experiment
+
+    @property
+    def is_simulated(self) -> bool:
+        return self.plan.is_simulated

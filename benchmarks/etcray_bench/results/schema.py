@@ -4,18 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-SCHEMA_VERSION: Final = 1
-
-CONDITIONS: Final = """
-CREATE TABLE IF NOT EXISTS conditions (
-    run_id INTEGER NOT NULL, point_id INTEGER NOT NULL, repetition INTEGER NOT NULL,
-    conditions JSON NOT NULL        -- by the names of `etcray experiment variables`
-)
-"""
-"""Added to a file when it is written, so that earlier releases can still read and write it."""
-
-TABLES: Final = """
+_VERSION_1: Final = """
 CREATE TABLE schema_version (version INTEGER NOT NULL);
+INSERT INTO schema_version VALUES (1);
 CREATE TABLE runs (
     run_id INTEGER NOT NULL,
     experiment VARCHAR NOT NULL,
@@ -44,7 +35,7 @@ CREATE TABLE samples (
     run_id INTEGER NOT NULL,
     point_id INTEGER NOT NULL,
     repetition INTEGER NOT NULL,
-    system VARCHAR NOT NULL,        -- etcd or etcray
+    system VARCHAR NOT NULL,        -- etcd, etcray or simulated
     seconds DOUBLE NOT NULL,
     requests BIGINT NOT NULL,
     failures BIGINT NOT NULL,
@@ -90,3 +81,49 @@ CREATE VIEW measurements AS
     SELECT runs.experiment, points.variables, samples.*
     FROM samples JOIN points USING (run_id, point_id) JOIN runs USING (run_id);
 """
+
+_VERSION_2: Final = """
+UPDATE schema_version SET version = 2;
+CREATE TABLE IF NOT EXISTS conditions (  -- some files of version 1 have it
+    run_id INTEGER NOT NULL, point_id INTEGER NOT NULL, repetition INTEGER NOT NULL,
+    conditions JSON NOT NULL        -- by the names of `etcray experiment variables`
+);
+ALTER TABLE events ADD COLUMN members VARCHAR[] DEFAULT [];  -- those that a fault hit
+CREATE TABLE raft_events (
+    run_id INTEGER NOT NULL, point_id INTEGER NOT NULL, repetition INTEGER NOT NULL,
+    at_seconds DOUBLE NOT NULL,
+    member VARCHAR NOT NULL,
+    event VARCHAR NOT NULL,
+    term BIGINT NOT NULL,
+    role VARCHAR NOT NULL,          -- after the event
+    peer VARCHAR NOT NULL,          -- empty: none
+    index BIGINT NOT NULL,
+    reason VARCHAR NOT NULL
+);
+CREATE TABLE messages (
+    run_id INTEGER NOT NULL, point_id INTEGER NOT NULL, repetition INTEGER NOT NULL,
+    sent_seconds DOUBLE NOT NULL,
+    received_seconds DOUBLE,        -- NULL: lost, or unknown
+    sender VARCHAR NOT NULL,
+    receiver VARCHAR NOT NULL,
+    kind VARCHAR NOT NULL,
+    term BIGINT NOT NULL,
+    index BIGINT NOT NULL,
+    entries INTEGER NOT NULL,
+    bytes BIGINT NOT NULL,
+    is_refusal BOOLEAN NOT NULL
+);
+CREATE TABLE lag (
+    run_id INTEGER NOT NULL, point_id INTEGER NOT NULL, repetition INTEGER NOT NULL,
+    at_seconds DOUBLE NOT NULL,
+    member VARCHAR NOT NULL,
+    entries BIGINT NOT NULL         -- of the leader's log, which the member has not acknowledged
+);
+"""
+
+STEPS: Final = (_VERSION_1, _VERSION_2)
+"""The statements that bring a file from each version to the next. An empty file has version 0."""
+SCHEMA_VERSION: Final = len(STEPS)
+
+RAFT_TABLES: Final = ("raft_events", "messages", "lag")
+"""Each holds the field of a sample that has its name. Files of version 1 lack them."""

@@ -12,10 +12,11 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import duckdb
+import msgspec
 
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.results.records import Environment, Plan, Point, Sample, Variables, canonical
-from etcray_bench.results.schema import CONDITIONS, SCHEMA_VERSION, TABLES
+from etcray_bench.results.schema import RAFT_TABLES, SCHEMA_VERSION, STEPS
 from etcray_storage.files import urls
 
 LOCK_SECONDS_MAX: Final = 15.0
@@ -40,7 +41,8 @@ def now() -> datetime:
 
 @contextmanager
 def opened(path: Path, *, writing: bool = False) -> Generator[duckdb.DuckDBPyConnection]:
-    """Open the file briefly. With `writing`, a missing file is created. Raises ResultsError."""
+    """Open the file briefly. With `writing`, a missing file is created, and an older one is upgraded. Raises
+    ResultsError."""
     if not writing and not path.exists():
         raise ResultsError(f"there is no results file {path}. `etcray experiment run` creates one")
     connection = _connect(path, writing)
@@ -72,10 +74,7 @@ def _connect(path: Path, writing: bool) -> duckdb.DuckDBPyConnection:
 def _check_version(connection: duckdb.DuckDBPyConnection, path: Path, writing: bool) -> None:
     tables = {row[0] for row in connection.execute("SHOW TABLES").fetchall()}
     if not tables and writing:
-        connection.begin()
-        connection.execute(TABLES)
-        connection.execute("INSERT INTO schema_version VALUES (?)", [SCHEMA_VERSION])
-        connection.commit()
+        _upgrade(connection, 0)
         return
     if "schema_version" not in tables:
         raise ResultsError(f"{path} is a DuckDB file, but not a results file. Choose another --results")
@@ -85,6 +84,14 @@ def _check_version(connection: duckdb.DuckDBPyConnection, path: Path, writing: b
             f"{path} has schema version {version}, and this etcray reads {SCHEMA_VERSION}. Use a newer "
             "etcray, or another --results"
         )
+    if version < SCHEMA_VERSION and writing:
+        _upgrade(connection, version)
+
+
+def _upgrade(connection: duckdb.DuckDBPyConnection, version: int) -> None:
+    connection.begin()
+    connection.execute("".join(STEPS[version:]))
+    connection.commit()
 
 
 class Stored(NamedTuple):
@@ -110,7 +117,6 @@ class ResultsWriter:
         """Resume the newest unfinished run of this plan, commit and versions, which include the digest of the
         code. If there is none, or with `fresh`, begin a new one."""
         with opened(path, writing=True) as connection:
-            connection.execute(CONDITIONS)
             if not fresh:
                 found = connection.execute(
                     f"SELECT run_id FROM runs WHERE {_SAME_PLAN} AND commit = ? AND finished_at IS NULL "
@@ -198,7 +204,10 @@ def _insert_sample(connection: duckdb.DuckDBPyConnection, ids: dict[str, int], s
     roles = [{**ids, "role": role, **_fields(use)} for role, use in sample.roles.items()]
     _insert(connection, "roles", roles)
     _insert(connection, "series", [{**ids, **_fields(each)} for each in sample.series])
-    _insert(connection, "events", [{**ids, **_fields(each)} for each in sample.events])
+    events = [{**ids, **_fields(each), "members": list(each.members)} for each in sample.events]
+    _insert(connection, "events", events)
+    for table in RAFT_TABLES:
+        _insert_many(connection, table, [{**ids, **_fields(each)} for each in getattr(sample, table)])
     figures = [{**ids, "name": name, "value": value} for name, value in sample.figures.items()]
     _insert(connection, "figures", figures)
     _insert(connection, "conditions", [{**ids, "conditions": json.dumps(dict(sample.conditions))}])
@@ -217,6 +226,14 @@ def _insert(connection: duckdb.DuckDBPyConnection, table: str, rows: Sequence[di
         values = [value for row in rows for value in row.values()]
         columns = ", ".join(rows[0])
         connection.execute(f"INSERT INTO {table} ({columns}) VALUES {', '.join([each] * len(rows))}", values)
+
+
+def _insert_many(connection: duckdb.DuckDBPyConnection, table: str, rows: Sequence[dict[str, Any]]) -> None:
+    """Pass each column as one JSON text, which is far faster for a trace than a parameter for each value."""
+    if rows:
+        columns = [msgspec.json.encode([row[name] for row in rows]).decode() for name in rows[0]]
+        values = ", ".join(["unnest(?::JSON::VARCHAR[])"] * len(columns))
+        connection.execute(f"INSERT INTO {table} ({', '.join(rows[0])}) SELECT {values}", columns)
 
 
 def _one(connection: duckdb.DuckDBPyConnection, query: str) -> tuple[int]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import functools
+import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
@@ -16,12 +17,15 @@ from etcray_bench.results.records import (
     PROBE_INTERVAL,
     Environment,
     Event,
+    Lag,
+    MemberEvent,
     Plan,
     Point,
     RoleUse,
     Run,
     Sample,
     Slice,
+    TracedMessage,
     Value,
     Variables,
 )
@@ -96,6 +100,35 @@ def killed(pause_ms: float, system: str = "etcray") -> Sample:
         events=(Event(at_seconds=1.0, name="SIGKILL", detail="the leader's process"),),
         figures={"pause_ms": pause_ms},
         conditions={PROBE_INTERVAL: 20},
+    )
+
+
+def watched(seed: int) -> Sample:
+    """One with arbitrary rows in the tables about Raft."""
+    draw = random.Random(seed)
+    names = ("m1", 'it\'s "m2" ✗', "null", "")
+    return replace(
+        killed(250.0),
+        events=(Event(at_seconds=1.0, name="SIGKILL", members=names[:2]),),
+        raft_events=tuple(
+            MemberEvent(
+                at_seconds=0.0, member=name, event="role", term=draw.getrandbits(62), role="leader", peer=name
+            )
+            for name in names
+        ),
+        messages=tuple(
+            TracedMessage(
+                sent_seconds=draw.random(),
+                received_seconds=draw.choice([None, draw.random() * 1e-7]),
+                sender=draw.choice(names),
+                receiver=draw.choice(names),
+                kind="append",
+                term=number,
+                is_refusal=draw.random() < 0.5,
+            )
+            for number in range(20)
+        ),
+        lag=tuple(Lag(at_seconds=draw.random(), member=name, entries=draw.randrange(99)) for name in names),
     )
 
 

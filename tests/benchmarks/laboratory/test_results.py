@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import threading
 from dataclasses import replace
 from pathlib import Path
@@ -14,7 +15,7 @@ from etcray_bench.results.reading import parse_source, read_newest, read_runs, r
 from etcray_bench.results.records import Plan
 from etcray_bench.results.schema import SCHEMA_VERSION
 from etcray_bench.results.store import ResultsError, ResultsWriter
-from tests.benchmarks.laboratory.synthetic import ENVIRONMENT, killed, plan, point, sample, write_run
+from tests.benchmarks.laboratory.synthetic import ENVIRONMENT, killed, plan, point, sample, watched, write_run
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +30,7 @@ def test_what_is_written_is_read_back(path: Path) -> None:
     writer = ResultsWriter.begin(path, asked, ENVIRONMENT)
     points = [
         point({"workload": "put", "clients": 1}, [sample(500, 1.5), sample(510, 1.25), killed(250.0)]),
-        point({"workload": "put", "clients": 64}, [sample(900)], 'LoadError: it\'s said "no" ✗'),
+        point({"workload": "put", "clients": 64}, [watched(1), watched(2)], 'LoadError: it\'s said "no" ✗'),
         point({"workload": "range", "clients": 64}, [], "SystemFailedError: no start"),
     ]
     writer.add_points(points[:1])
@@ -109,6 +110,19 @@ def test_a_file_of_a_newer_version_is_refused_with_a_reason(path: Path) -> None:
         read_runs(path)
     with pytest.raises(ResultsError, match="newer etcray"):
         ResultsWriter.begin(path, plan("clients", {"clients": (1,)}), ENVIRONMENT)
+
+
+@pytest.mark.parametrize("version", range(1, SCHEMA_VERSION + 1))
+def test_a_file_of_each_version_is_read_and_added_to(path: Path, version: int) -> None:
+    stored = Path(__file__).with_name(f"results_version_{version}.duckdb.gz")
+    path.write_bytes(gzip.decompress(stored.read_bytes()))
+    (old,) = read_runs(path)
+    assert old.points[0].samples == (sample(100), killed(250.0), watched(0))[: version + 1]
+    assert not old.is_simulated
+    write_run(path, "clients", [{"clients": 1}], lambda each: [watched(3)])
+    first, second = read_runs(path)
+    assert first == old
+    assert second.points[0].samples == (watched(3),)
 
 
 def test_files_that_are_something_else_are_refused(path: Path, tmp_path: Path) -> None:
