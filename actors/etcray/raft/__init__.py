@@ -25,6 +25,7 @@ Modules
     messages.py     messages between members
     well_formed.py  validation; malformed messages are ignored
     ready.py        effects for the driver, and status
+    events.py       decisions, for those who watch: campaigns, votes, roles, truncations, snapshots
     raft.py         the entry point: message dispatch and assembly of `Ready`
     state.py        a member's state; changes of term, vote and role
     election.py     pre-vote and vote                                  paper 5.2, 5.4.1; thesis 9.6

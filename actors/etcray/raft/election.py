@@ -14,9 +14,9 @@ from __future__ import annotations
 from typing import Final
 
 from etcray.raft import leader, quorum
+from etcray.raft.events import NO_CAUSE, Cause, EventKind, Role
 from etcray.raft.messages import PreVoteRequest, PreVoteResponse, TimeoutNow, VoteRequest, VoteResponse
 from etcray.raft.quorum import VoteResult
-from etcray.raft.ready import Cause, Role
 from etcray.raft.state import State
 from etcray_storage.protocol.types import NOBODY, Index, MemberId, Term
 
@@ -84,6 +84,7 @@ def _become_pre_candidate(state: State) -> None:
     state.role = Role.PRE_CANDIDATE
     state.votes = {state.member: True}
     state.draw_election_timeout()
+    state.report(EventKind.PRE_CAMPAIGN)
     for voter in _other_voters(state):
         _ask_for_pre_vote(state, voter)
     _count_pre_votes(state)
@@ -96,6 +97,8 @@ def _become_candidate(state: State, transfer: bool) -> None:
     state.role = Role.CANDIDATE
     state.grant_vote(state.member)
     state.votes = {state.member: True}
+    state.report(EventKind.CAMPAIGN)
+    state.report(EventKind.VOTE, state.member)
     for voter in _other_voters(state):
         _ask_for_vote(state, voter, transfer)
     _count_votes(state)
@@ -132,6 +135,7 @@ def handle_pre_vote_request(state: State, message: PreVoteRequest) -> None:
     granted = state.log.is_up_to_date(message.last_index, message.last_term)
     if not granted and state.leader == NOBODY and state.role is Role.FOLLOWER:
         state.election_deadline = min(state.election_deadline, state.now)  # this member's log is newer
+    report_answer(state, message, NO_CAUSE if granted else _older_log(state, message))
     answer_pre_vote(state, message.sender, granted)
 
 
@@ -163,7 +167,32 @@ def handle_vote_request(state: State, message: VoteRequest) -> None:
         # This log has grown since the pre-vote. If the candidate wins anyway, its first append arrives in
         # time.
         state.election_deadline = min(state.election_deadline, state.now + state.config.heartbeat_s)
+    report_answer(state, message, NO_CAUSE if granted else _why_no_vote(state, message))
     state.send_after_sync(VoteResponse(state.member, message.sender, state.term, granted))
+
+
+def report_answer(state: State, request: PreVoteRequest | VoteRequest, refusal: Cause) -> None:
+    """Without a `refusal`, the request was granted."""
+    if isinstance(request, PreVoteRequest):
+        kind = EventKind.PRE_VOTE_REFUSED if refusal.what else EventKind.PRE_VOTE
+    else:
+        kind = EventKind.VOTE_REFUSED if refusal.what else EventKind.VOTE
+    state.report(kind, request.sender, refusal)
+
+
+def _why_no_vote(state: State, request: VoteRequest) -> Cause:
+    if state.leader != NOBODY:
+        return Cause("the term has the leader", state.leader)
+    if state.vote not in (NOBODY, request.sender):
+        return Cause("already voted for", state.vote)
+    return _older_log(state, request)
+
+
+def _older_log(state: State, request: PreVoteRequest | VoteRequest) -> Cause:
+    return Cause(
+        f"the candidate's log is behind: entry {request.last_index} of term {request.last_term}, "
+        f"against {state.log.last_index} of term {state.log.last_term}"
+    )
 
 
 def handle_pre_vote_response(state: State, message: PreVoteResponse) -> None:
@@ -186,6 +215,7 @@ def _learns_of_change(state: State, message: PreVoteResponse) -> bool:
     if not state.log.matches(message.commit, message.commit_term):
         return False
     state.commit_to(message.commit)
+    state.cause = Cause("a membership change is committed, says", message.sender)
     state.become_follower(state.term, NOBODY)
     return True
 
@@ -210,8 +240,10 @@ def _try_again_soon(state: State) -> None:
 def _count_pre_votes(state: State) -> None:
     result = quorum.count_votes(state.membership.voters, state.votes)
     if result is VoteResult.WON:
+        state.cause = Cause(f"{sum(state.votes.values())} of {len(state.membership.voters)} pre-votes")
         _become_candidate(state, transfer=False)
     elif result is VoteResult.LOST:
+        state.cause = Cause("too many pre-votes were refused")
         state.become_follower(state.term, NOBODY)
 
 
@@ -220,4 +252,5 @@ def _count_votes(state: State) -> None:
     if result is VoteResult.WON:
         leader.become_leader(state)
     elif result is VoteResult.LOST:
+        state.cause = Cause("too many votes were refused")
         state.become_follower(state.term, NOBODY)

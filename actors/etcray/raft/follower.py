@@ -7,6 +7,7 @@ immediately if they are already durable. A rejection promises nothing and is sen
 
 from __future__ import annotations
 
+from etcray.raft.events import Cause, EventKind
 from etcray.raft.messages import AppendRequest, AppendResponse, InstallSnapshotRequest
 from etcray.raft.state import State
 from etcray_storage.protocol.types import EntryKind, Index, MemberId, SnapshotMeta, Term
@@ -59,6 +60,9 @@ def _append_new(state: State, message: AppendRequest) -> None:
     for position, entry in enumerate(message.entries):
         if not state.log.matches(entry.index, entry.term):
             assert entry.index > state.commit, f"entry {entry.index} is committed, commit {state.commit}"
+            if entry.index <= state.log.last_index:
+                lost = Cause(f"its uncommitted entries {entry.index} to {state.log.last_index} conflict")
+                state.report(EventKind.TRUNCATION, message.sender, lost, entry.index)
             state.log.append(message.entries[position:])
             return
 
@@ -133,5 +137,6 @@ def snapshot_installed(state: State, meta: SnapshotMeta) -> None:
     state.commit = meta.index
     state.applied = meta.index
     state.adopt(meta.membership)
+    state.report(EventKind.SNAPSHOT_INSTALLED, state.leader)
     if state.leader:
         _acknowledge(state, state.leader, meta.index, 0)

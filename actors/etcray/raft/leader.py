@@ -12,9 +12,10 @@ from math import inf
 from etcray.raft import own_disk, preferred, quorum, transfer
 from etcray.raft.config import IDLE_ELECTION_TIMEOUTS, IDLE_HEARTBEATS_PER_ELECTION_TIMEOUT
 from etcray.raft.errors import DropReason, ProposalDroppedError
+from etcray.raft.events import Cause, Role
 from etcray.raft.messages import AppendRequest, AppendResponse
 from etcray.raft.progress import Progress, ProgressState
-from etcray.raft.ready import Cause, Role, SnapshotWanted
+from etcray.raft.ready import SnapshotWanted
 from etcray.raft.state import Leadership, State
 from etcray_storage.protocol.types import NOBODY, Entry, EntryKind, Index, MemberId, Term
 
@@ -31,6 +32,7 @@ def become_leader(state: State) -> None:
     state.votes = {}
     state.leading = Leadership(state.membership, state.member, state.log.last_index, state.now)
     _append(state, b"", EntryKind.COMMANDS)
+    state.report_role()
 
 
 def propose(state: State, leading: Leadership, data: bytes, kind: EntryKind) -> Index:

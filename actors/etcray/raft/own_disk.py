@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from math import inf
 
+from etcray.raft.events import Cause
 from etcray.raft.messages import TimeoutNow
-from etcray.raft.ready import Cause
 from etcray.raft.state import Leadership, State
 from etcray_storage.protocol.types import NOBODY, Index, MemberId
 

@@ -10,6 +10,7 @@ from typing import Final
 from etcray.raft import election, follower, leader, membership, own_disk, preferred, transfer
 from etcray.raft.config import RaftConfig
 from etcray.raft.errors import DropReason, NotLeaderError, ProposalDroppedError
+from etcray.raft.events import Cause, EventKind, RaftEvent, Role
 from etcray.raft.log import LogReader
 from etcray.raft.messages import (
     AppendRequest,
@@ -23,7 +24,7 @@ from etcray.raft.messages import (
     VoteResponse,
 )
 from etcray.raft.progress import ProgressState
-from etcray.raft.ready import NO_CAUSE, Cause, PeerStatus, Ready, ReadyRecord, Role, SoftState, Status
+from etcray.raft.ready import PeerStatus, Ready, ReadyRecord, SoftState, Status
 from etcray.raft.state import Leadership, State
 from etcray.raft.well_formed import is_well_formed
 from etcray_storage.protocol.types import (
@@ -82,6 +83,7 @@ class Raft:
                 election.leader_suspected(state, first_turn=1)  # if it can hear the replies, it wins first
             wanted_by_leader = isinstance(message, VoteRequest) and message.transfer
             if not wanted_by_leader and state.protects_leader():
+                election.report_answer(state, message, Cause("the leader is alive:", state.leader))
                 return  # The leader is alive, so ignore even the request's term (section 6).
         elif isinstance(message, _FROM_MEMBERS) and message.sender not in state.members:
             return  # The sender may have been removed: ignore its response and its term.
@@ -147,8 +149,10 @@ class Raft:
                 )
             )
         elif isinstance(message, PreVoteRequest):
+            election.report_answer(state, message, Cause(f"the candidate has the older term {message.term}"))
             election.answer_pre_vote(state, message.sender, False)
         elif isinstance(message, VoteRequest):
+            election.report_answer(state, message, Cause(f"the candidate has the older term {message.term}"))
             state.send(VoteResponse(state.member, message.sender, state.term, False))
 
     def tick(self, now: float, may_campaign: bool = True) -> None:
@@ -295,6 +299,7 @@ class Raft:
         """Report the result of a transfer from `Ready.snapshots_wanted`. The report may be late."""
         state = self.state
         state.advance_clock(now)
+        state.report(EventKind.SNAPSHOT_SENT if ok else EventKind.SNAPSHOT_FAILED, member, index=meta_index)
         if state.leading is not None:
             leader.snapshot_sent(state, state.leading, member, meta_index, ok)
 
@@ -318,6 +323,7 @@ class Raft:
             or state.read_states
             or state.reads_lost
             or state.snapshots_wanted
+            or state.events
             or state.snapshot_to_hand_out is not None
             or self._is_hard_state_due()
             or self._is_soft_state_new()
@@ -335,7 +341,11 @@ class Raft:
         soft_state = None
         if self._is_soft_state_new():
             soft_state = self._handed_soft_state = self._soft_state()
-            state.cause = NO_CAUSE
+        events: tuple[RaftEvent, ...] = ()
+        if soft_state is not None or state.events:
+            state.report_role()
+            events = tuple(state.events)
+            state.events.clear()
         ready = Ready(
             snapshot=snapshot,
             record=self._take_record(entries, snapshot is not None),
@@ -346,6 +356,7 @@ class Raft:
             reads_lost=tuple(state.reads_lost),
             snapshots_wanted=tuple(state.snapshots_wanted),
             soft_state=soft_state,
+            events=events,
         )
         state.messages.clear()
         state.messages_after_sync.clear()
@@ -393,7 +404,12 @@ class Raft:
 
     def _soft_state(self) -> SoftState:
         state = self.state
-        return SoftState(role=state.role, leader=state.leader, term=state.term, cause=state.cause)
+        return SoftState(role=state.role, leader=state.leader, term=state.term, cause=self._cause())
+
+    def _cause(self) -> Cause:
+        state = self.state
+        reasons = [event.reason for event in state.events if event.kind is EventKind.ROLE]
+        return next((cause for cause in (state.cause, *reversed(reasons)) if cause.what), state.cause)
 
     def _is_soft_state_new(self) -> bool:
         handed, state = self._handed_soft_state, self.state

@@ -7,17 +7,15 @@ are still being written. Records become durable in the order of the readies.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from enum import StrEnum
-from typing import Final, NamedTuple
-
 import msgspec
 
+from etcray.raft.events import NO_CAUSE, RaftEvent
+from etcray.raft.events import Cause as Cause
+from etcray.raft.events import Role as Role
 from etcray.raft.messages import Message
 from etcray.raft.progress import ProgressState
 from etcray.raft.read_index import ReadState
 from etcray_storage.protocol.types import (
-    NOBODY,
     Entry,
     HardState,
     Index,
@@ -28,13 +26,6 @@ from etcray_storage.protocol.types import (
 )
 
 
-class Role(StrEnum):
-    FOLLOWER = "follower"
-    PRE_CANDIDATE = "pre-candidate"
-    CANDIDATE = "candidate"
-    LEADER = "leader"
-
-
 class ReadyRecord(msgspec.Struct, frozen=True, kw_only=True):
     """A log record, which must be made durable atomically."""
 
@@ -43,20 +34,6 @@ class ReadyRecord(msgspec.Struct, frozen=True, kw_only=True):
     entries: tuple[Entry, ...]
     """Consecutive entries. If the first has an index that is already in the log, the log is truncated there.
     If there are any, report `stable_to(last.index, last.term)` once they are durable."""
-
-
-class Cause(NamedTuple):
-    """The human-readable reason for a leader change."""
-
-    what: str
-    member: MemberId = NOBODY
-    """If set, this member's name is appended to `what`."""
-
-    def described(self, name: Callable[[MemberId], str] = str) -> str:
-        return f"{self.what} {name(self.member)}" if self.member != NOBODY else self.what
-
-
-NO_CAUSE: Final = Cause("")
 
 
 class SoftState(msgspec.Struct, frozen=True, kw_only=True):
@@ -100,6 +77,8 @@ class Ready(msgspec.Struct, frozen=True, kw_only=True):
     soft_state: SoftState | None
     """None if it is unchanged. After a change of term or role, a waiting proposal may or may not be committed
     by another leader."""
+    events: tuple[RaftEvent, ...]
+    """The decisions since the previous ready, in order. They ask for no action."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -15,12 +15,13 @@ from math import inf
 
 from etcray.raft import quorum
 from etcray.raft.config import BACKOFF_ELECTION_TIMEOUTS, BACKOFF_FACTOR, RaftConfig
+from etcray.raft.events import NO_CAUSE, Cause, EventKind, RaftEvent, Role
 from etcray.raft.log import LogReader, RaftLog
 from etcray.raft.messages import Message
 from etcray.raft.progress import Progress
 from etcray.raft.quorum import Number
 from etcray.raft.read_index import ReadRounds, ReadState
-from etcray.raft.ready import NO_CAUSE, Role, SnapshotWanted
+from etcray.raft.ready import SnapshotWanted
 from etcray_storage.protocol.types import NOBODY, HardState, Index, MemberId, Membership, SnapshotMeta, Term
 
 
@@ -111,8 +112,7 @@ class State:
         self.role = Role.FOLLOWER
         self.leader = NOBODY
         self.cause = NO_CAUSE
-        """The reason for a leader change that is not handed out yet. Set by the code that changes
-        the leader."""
+        """The reason for the next ROLE event. Set by the code that changes the leader."""
         self.leader_heard_at = now
         self.votes: dict[MemberId, bool] = {}
         """The responses to this member's current pre-vote or vote."""
@@ -134,6 +134,9 @@ class State:
         self.reads_lost: list[int] = []
         self.snapshots_wanted: list[SnapshotWanted] = []
         self.snapshot_to_hand_out: SnapshotMeta | None = None
+        self.events: list[RaftEvent] = []
+        self.reported: tuple[Role, Term, MemberId] = (self.role, self.term, self.leader)
+        """What the last ROLE event said."""
 
         self.timed_out_at = -inf
         """When this member last gave up on a silent leader, or as the leader on a silent quorum."""
@@ -251,6 +254,24 @@ class State:
             f"commit {self.commit} -> {index}, log ends at {self.log.last_index}"
         )
         self.commit = index
+
+    def report(
+        self, kind: EventKind, peer: MemberId = NOBODY, reason: Cause = NO_CAUSE, index: Index | None = None
+    ) -> None:
+        self.report_role()
+        at = self.log.last_index if index is None else index
+        self.events.append(RaftEvent(kind, self.term, self.role, peer, at, reason))
+
+    def report_role(self) -> None:
+        """Report a change of role, term or leader. This is called between transitions, so that a state
+        through which one of them only passes is not reported."""
+        current = (self.role, self.term, self.leader)
+        if current != self.reported:
+            self.reported = current
+            self.events.append(
+                RaftEvent(EventKind.ROLE, self.term, self.role, self.leader, self.log.last_index, self.cause)
+            )
+            self.cause = NO_CAUSE
 
     def send(self, message: Message) -> None:
         """Send a message that promises nothing about this member's disk."""

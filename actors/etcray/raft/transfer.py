@@ -20,8 +20,8 @@ from __future__ import annotations
 
 from etcray.raft import quorum
 from etcray.raft.errors import TransferRefusedError
+from etcray.raft.events import Cause
 from etcray.raft.messages import TimeoutNow
-from etcray.raft.ready import Cause
 from etcray.raft.state import Leadership, State, Transfer
 from etcray_storage.protocol.types import NOBODY, Index, MemberId
 
