@@ -30,6 +30,7 @@ from etcray.raft.messages import (
 from etcray.raft.progress import ProgressState
 from etcray.raft.raft import Raft
 from etcray.raft.ready import ReadyRecord, Role
+from etcray_bench.simulation.cluster import Disk
 from etcray_storage.log import Record
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.protocol.commands import Batch, Payload, encode_batch, encode_payload
@@ -46,7 +47,6 @@ from etcray_storage.protocol.types import (
     SnapshotMeta,
     Term,
 )
-from tests.raft.cluster import Disk
 from tests.storage.machine_driver import MEMBERS, MemoryTables
 from tests.waiting import wait_for
 

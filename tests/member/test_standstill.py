@@ -19,7 +19,7 @@ from etcray.raft.ready import Role
 from etcray.supervisor.membership.controller import SILENT_SECONDS
 from etcray.supervisor.supervision import ActorState
 from etcray.support.tick_clock import TickClock
-from tests.raft.cluster import ELECTION_S, HEARTBEAT_S, Cluster
+from etcray_bench.simulation.cluster import ELECTION_S, HEARTBEAT_S, Cluster
 
 TICK = 0.1
 NIGHT = 9 * 3600.0

@@ -14,9 +14,8 @@ from etcray.raft.messages import (
     VoteResponse,
 )
 from etcray.raft.ready import ReadyRecord
+from etcray_bench.simulation.cluster import Cluster, Member
 from etcray_storage.protocol.types import NOBODY, Entry, EntryKind, HardState, Index, MemberId, Term
-
-from .cluster import Cluster, Member
 
 
 def entry(index: int, term: int, data: bytes = b"x") -> Entry:

@@ -8,6 +8,7 @@ import pytest
 
 from etcray.raft.messages import AppendResponse, PreVoteRequest, PreVoteResponse, VoteRequest, VoteResponse
 from etcray.raft.ready import Role
+from etcray_bench.simulation.cluster import ELECTION_S, HEARTBEAT_S, Cluster
 from etcray_storage.protocol.types import NOBODY
 
 from .build import (
@@ -22,7 +23,6 @@ from .build import (
     vote_request,
     voted,
 )
-from .cluster import ELECTION_S, HEARTBEAT_S, Cluster
 
 
 def test_members_start_as_followers() -> None:

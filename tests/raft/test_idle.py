@@ -9,8 +9,7 @@ import pytest
 from etcray.raft.config import IDLE_ELECTION_TIMEOUTS
 from etcray.raft.messages import AppendRequest
 from etcray.raft.ready import Role
-
-from .cluster import ELECTION_S, HEARTBEAT_S, Cluster
+from etcray_bench.simulation.cluster import ELECTION_S, HEARTBEAT_S, Cluster
 
 IDLE_S = (IDLE_ELECTION_TIMEOUTS + 1) * ELECTION_S
 

@@ -7,10 +7,10 @@ import pytest
 from etcray.raft.errors import DropReason, NotLeaderError, ProposalDroppedError
 from etcray.raft.messages import InstallSnapshotRequest, VoteRequest
 from etcray.raft.ready import Role
+from etcray_bench.simulation.cluster import ELECTION_S, HEARTBEAT_S, Cluster, Member
 from etcray_storage.protocol.types import Entry, EntryKind, Index, MemberId, Membership, SnapshotMeta, Term
 
 from .build import ack, append, cluster_with_logs, entry, vote, vote_request, voted
-from .cluster import ELECTION_S, HEARTBEAT_S, Cluster, Member
 
 
 def membership(*voters: int, learners: tuple[int, ...] = ()) -> Membership:

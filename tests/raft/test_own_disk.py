@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from .cluster import ELECTION_S, HEARTBEAT_S, Cluster
+from etcray_bench.simulation.cluster import ELECTION_S, HEARTBEAT_S, Cluster
 
 pytestmark = pytest.mark.slow
 

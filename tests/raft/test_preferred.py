@@ -8,9 +8,8 @@ import pytest
 
 from etcray.raft.messages import AppendRequest
 from etcray.raft.preferred import BEHIND_MAX, SLOW_PEER_SECONDS
+from etcray_bench.simulation.cluster import HEARTBEAT_S, Cluster
 from etcray_storage.protocol.types import Index
-
-from .cluster import HEARTBEAT_S, Cluster
 
 DELAY_S = 0.02
 

@@ -23,10 +23,10 @@ from etcray.raft.messages import (
 )
 from etcray.raft.quorum import VoteResult, count_votes, majority, reached_by_majority
 from etcray.raft.ready import ReadyRecord
+from etcray_bench.simulation.cluster import Cluster, Disk, decode_messages, encode_messages
 from etcray_storage.protocol.types import Entry, EntryKind, Index, MemberId, Membership, SnapshotMeta, Term
 
 from .build import entry
-from .cluster import Cluster, Disk, decode_messages, encode_messages
 
 pytestmark = pytest.mark.slow
 

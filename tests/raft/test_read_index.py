@@ -7,10 +7,10 @@ import pytest
 from etcray.raft.errors import NotLeaderError
 from etcray.raft.messages import AppendRequest
 from etcray.raft.read_index import ReadRounds, ReadState
+from etcray_bench.simulation.cluster import ELECTION_S, Cluster, Member
 from etcray_storage.protocol.types import Index
 
 from .build import ack, cluster_with_logs, vote
-from .cluster import ELECTION_S, Cluster, Member
 
 
 def _elected_without_commit() -> tuple[Cluster, Member]:

@@ -10,6 +10,7 @@ from etcray.raft.errors import NotLeaderError, ProposalDroppedError
 from etcray.raft.messages import AppendRequest, AppendResponse
 from etcray.raft.progress import ProgressState
 from etcray.raft.ready import Role
+from etcray_bench.simulation.cluster import ELECTION_S, HEARTBEAT_S, Cluster
 from etcray_storage.protocol.types import Index, Term
 
 from .build import (
@@ -25,7 +26,6 @@ from .build import (
     terms_of,
     vote,
 )
-from .cluster import ELECTION_S, HEARTBEAT_S, Cluster
 
 
 def test_leader_opens_its_term_with_a_no_op() -> None:

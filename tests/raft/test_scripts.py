@@ -40,10 +40,9 @@ from pathlib import Path
 import pytest
 
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
+from etcray_bench.simulation.cluster import Cluster
+from etcray_bench.simulation.describe import describe_membership, describe_status
 from etcray_storage.protocol.types import Index
-
-from .cluster import Cluster
-from .describe import describe_membership, describe_status
 
 SCRIPTS = Path(__file__).parent / "scripts"
 

@@ -1,10 +1,10 @@
-"""Hundreds of random schedules, each checked after every step; see simulate.py."""
+"""Hundreds of random schedules, each checked after every step; see `etcray_bench.simulation.schedule`."""
 
 from __future__ import annotations
 
 import pytest
 
-from .simulate import run_seed
+from etcray_bench.simulation.schedule import run_seed
 
 pytestmark = pytest.mark.slow
 

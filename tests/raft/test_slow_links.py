@@ -9,10 +9,10 @@ import pytest
 from etcray.raft.config import BACKOFF_ELECTION_TIMEOUTS, BACKOFF_FACTOR
 from etcray.raft.messages import AppendRequest
 from etcray.raft.ready import Role
+from etcray_bench.simulation.cluster import ELECTION_S, HEARTBEAT_S, Cluster
 from etcray_storage.protocol.types import NOBODY
 
 from .build import append
-from .cluster import ELECTION_S, HEARTBEAT_S, Cluster
 
 LARGE = b"large"
 LARGE_SECONDS = 3 * ELECTION_S

@@ -6,10 +6,10 @@ import pytest
 
 from etcray.raft.messages import InstallSnapshotRequest
 from etcray.raft.progress import ProgressState
+from etcray_bench.simulation.cluster import ELECTION_S, HEARTBEAT_S, Cluster, Member
 from etcray_storage.protocol.types import Index, MemberId, SnapshotMeta, Term
 
 from .build import acked, answers, append, cluster_with_logs, entry, pre_vote_request, pre_voted, terms_of
-from .cluster import ELECTION_S, HEARTBEAT_S, Cluster, Member
 
 
 def _install(cluster: Cluster, index: int, term: int, *, leader_term: int = 3) -> InstallSnapshotRequest:

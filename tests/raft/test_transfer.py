@@ -7,10 +7,10 @@ import pytest
 from etcray.raft.errors import DropReason, NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.messages import TimeoutNow, VoteRequest, VoteResponse
 from etcray.raft.ready import Role
+from etcray_bench.simulation.cluster import ELECTION_S, HEARTBEAT_S, Cluster
 from etcray_storage.protocol.types import NOBODY, Index, MemberId, Term
 
 from .build import append, entry, vote_request
-from .cluster import ELECTION_S, HEARTBEAT_S, Cluster
 
 
 def timeout_now(term: int, last_index: int, *, sender: int = 2, recipient: int = 1) -> TimeoutNow:

@@ -22,6 +22,7 @@ from etcray.raft.log import LogReader
 from etcray.raft.messages import AppendResponse, VoteRequest, VoteResponse
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Ready, Role
+from etcray_bench.simulation.invariants import Invariants
 from etcray_storage.errors import MALFORMED_REQUEST, NOT_CAPABLE, SESSION_EXPIRED, TIMEOUT
 from etcray_storage.machine.clock import HELD_MS_MAX
 from etcray_storage.machine.machine import StateMachine
@@ -40,7 +41,6 @@ from etcray_storage.protocol.commands import (
     decode_payload,
 )
 from etcray_storage.protocol.types import NOBODY, Entry, HardState, Index, MemberId, Membership, Term
-from tests.raft.invariants import Invariants
 from tests.simulation.hosts import Host, Hosts
 from tests.simulation.primitives import the
 from tests.simulation.scheduler import Process

@@ -23,6 +23,7 @@ from etcray.member.consensus.fence import Fence, SelfReport
 from etcray.member.consensus.internal_commands import InternalCommands
 from etcray.member.consensus.leader_log import LeaderLog
 from etcray.member.consensus.peers import LinkEvents, Peers
+from etcray.member.consensus.raft_config import raft_config
 from etcray.member.event_notes import EventNotes
 from etcray.member.feeds.row_feed import RowFeed
 from etcray.member.feeds.watching import WatchServer
@@ -53,7 +54,6 @@ from etcray.protocol.member import (
     decode_hash_kv_request,
 )
 from etcray.protocol.spec import ClusterSpec, MemberSpec, Overrides, Transport, waiting_polls_max
-from etcray.raft.config import RaftConfig
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Role, SoftState
 from etcray.support.process_usage import own_usage
@@ -67,18 +67,9 @@ from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.tables.space import NOTHING_UNREAD
 from etcray_storage.proto.rpc_pb2 import CORRUPT
 from etcray_storage.protocol import versions
-from etcray_storage.protocol.limits import APPENDS_IN_FLIGHT_BYTES_MAX, DISK_FREE_LOW_BYTES, KIB
+from etcray_storage.protocol.limits import DISK_FREE_LOW_BYTES
 from etcray_storage.protocol.types import NOBODY, Entry, Index, MemberId, Membership
 from etcray_storage.support.progress import Job
-
-APPEND_DELAY_SECONDS: Final = {Transport.DIRECT: 0.025, Transport.RAY: 0.075}
-"""`RaftConfig.append_delay_s` for each transport. After a late response, every entry goes to all followers
-for a second. On `ray` that doubles the leader's calls, and a busy follower often takes 25 ms."""
-
-APPEND_WINDOW_BYTES: Final = {Transport.DIRECT: APPENDS_IN_FLIGHT_BYTES_MAX, Transport.RAY: 1536 * KIB}
-"""`RaftConfig.appends_in_flight_bytes_max` for each transport. On `ray` a whole window travels in one call,
-and neither side hears from the other until it has arrived. On a busy host, 8 MiB take longer than the
-election timeout."""
 
 PROPOSAL_WRITE_SECONDS_MAX: Final = {Transport.DIRECT: 0.001, Transport.RAY: 0.02}
 """A proposal's own thread writes the log while a write takes no longer than this. On `direct` that thread
@@ -179,15 +170,7 @@ class OpenMember:
             failed=self.fail,
         )
         self.peers = Peers(transport, self.fence, events)
-        config = RaftConfig(
-            member=self.member,
-            election_s=cluster.timing.election_seconds,
-            heartbeat_s=cluster.timing.heartbeat_seconds,
-            append_delay_s=APPEND_DELAY_SECONDS[cluster.transport],
-            append_bytes_max=cluster.tuning.append_bytes,
-            appends_in_flight_max=cluster.tuning.appends_in_flight,
-            appends_in_flight_bytes_max=APPEND_WINDOW_BYTES[cluster.transport],
-        )
+        config = raft_config(self.member, cluster.timing, cluster.transport, cluster.tuning)
         membership, applied = recovered.tables.membership, machine.applied_index
         self.driver: Driver = Driver(
             Raft(config, log, log.hard_state, membership, applied, self._rng, self.clock()),

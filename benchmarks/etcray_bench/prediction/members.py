@@ -10,7 +10,7 @@ from typing import Final
 
 from etcray.member.consensus.group_commit import GroupCommit
 from etcray.member.consensus.merging import Merged
-from etcray.member.opened import APPEND_DELAY_SECONDS
+from etcray.member.consensus.raft_config import APPEND_DELAY_SECONDS
 from etcray.protocol.spec import DEFAULT_TIMING, Transport
 from etcray.raft.config import RaftConfig
 from etcray.raft.messages import AppendRequest, Message

@@ -14,6 +14,7 @@ the batches of several gateways share one (`group_commit`), and large batches wa
    thread does not write the leader's log: `exchange` says why.
 6. `write_and_apply` has the `applier` apply it, which wakes the call of step 1. That call replies.
 
+`raft_config` configures the core.
 `reconfiguration` checks membership changes, `cluster_version` knows which version all members support, and
 `refusals` keeps newer commands, and a superseded cluster's writes, out of the log. `internal_commands`
 proposes the leader's own commands, `load` measures its calls, and `leader_log` records leader changes.

@@ -4,9 +4,8 @@ changes of membership."""
 from __future__ import annotations
 
 from etcray.raft.ready import Ready
+from etcray_bench.simulation.cluster import Cluster, Member, change_membership
 from etcray_storage.protocol.types import Entry, EntryKind, Index, MemberId, Membership, Term
-
-from .cluster import Cluster, Member, change_membership
 
 
 class SafetyChecker:

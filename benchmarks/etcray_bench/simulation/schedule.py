@@ -1,7 +1,7 @@
 """A random schedule of everything that can go wrong, from one seed; then healing, then progress.
 
-    python -m tests.raft.simulate 17             # run one seed again, with its story
-    python -m tests.raft.simulate 0 20000        # run many
+    python -m etcray_bench.simulation.schedule 17             # run one seed again, with its story
+    python -m etcray_bench.simulation.schedule 0 20000        # run many
 
 Messages are lost, doubled, reordered and cut off; members crash with half of their writes done, and
 come back; clocks run at different rates; logs are compacted, so that snapshots are needed; transfers
@@ -21,11 +21,10 @@ from collections.abc import Callable
 from etcray.raft.config import BACKOFF_FACTOR
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.ready import Ready
+from etcray_bench.simulation.checker import SafetyChecker
+from etcray_bench.simulation.cluster import ELECTION_S, HEARTBEAT_S, Cluster, Member
+from etcray_bench.simulation.describe import describe_status
 from etcray_storage.protocol.types import NOBODY, Index, MemberId
-
-from .checker import SafetyChecker
-from .cluster import ELECTION_S, HEARTBEAT_S, Cluster, Member
-from .describe import describe_status
 
 NETWORK_MESSAGES_MAX = 60
 MEMBERS_MAX = 6
@@ -377,7 +376,7 @@ def run_seed(seed: int, steps: int = 1000) -> Simulation:
         members = "\n".join(
             describe_status(member.raft.status()) for member in simulation.cluster.members.values()
         )
-        e.add_note(f"{story}\n{members}\nrun again: python -m tests.raft.simulate {seed}")
+        e.add_note(f"{story}\n{members}\nrun again: python -m etcray_bench.simulation.schedule {seed}")
         raise
     return simulation
 

@@ -18,6 +18,8 @@ from etcray.raft.config import RaftConfig
 from etcray.raft.messages import InstallSnapshotRequest, Message
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Ready, ReadyRecord, Role, SnapshotWanted
+from etcray_bench.simulation.describe import describe_message, describe_ready
+from etcray_bench.simulation.invariants import Invariants
 from etcray_storage.protocol.types import (
     Entry,
     EntryKind,
@@ -28,9 +30,6 @@ from etcray_storage.protocol.types import (
     SnapshotMeta,
     Term,
 )
-
-from .describe import describe_message, describe_ready
-from .invariants import Invariants
 
 ELECTION_S = 1.0
 HEARTBEAT_S = 0.1
