@@ -15,6 +15,7 @@ import ray
 from etcray import Client, Cluster
 from etcray.launching.finding import find_supervisor
 from etcray.protocol.spec import decode_spec, member_actor_name
+from etcray.runtime.log_readers import raft_events_of
 from etcray.runtime.ray_runtime import find_actor
 from etcray.supervisor.records import MemberRecord, records_of
 from etcray.supervisor.runtime import RayRuntime
@@ -56,6 +57,13 @@ def test_the_leader_is_killed_and_no_client_sees_an_error(victim: Cluster) -> No
     wait_until_healed(victim, victim.status())
     reasons = "\n".join(sorted(set(leader_logs(victim)) - earlier))
     assert 'reason="its process ended"' in reasons or 'reason="a call to it failed"' in reasons, reasons
+    events = raft_events_of(victim.status())
+    last = [row for row in events if row.event == "role" and row.role == "leader"][-1]
+    votes = {
+        row.member for row in events if (row.event, row.term, row.peer) == ("vote", last.term, last.member)
+    }
+    assert len(votes) >= 2, events
+    assert sum(row.member == leader.name and row.reason == "started" for row in events) >= 2, events
 
 
 def kill_supervisor(cluster: Cluster) -> None:

@@ -138,6 +138,7 @@ def ask(
             if compactions
             else COMPACTIONS_SCHEMA.empty_table(),
             "request_rows": sides.requests.rows,
+            "raft_event_rows": sides.raft_events,
         }
         query = Query("query", sql, list(parameters), **limits)
         run = Run(

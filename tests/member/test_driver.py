@@ -133,7 +133,8 @@ class Bench:
             lambda _: None,
             lambda _: None,
             no_failure,
-            lambda *_: None,
+            lambda: None,
+            lambda _: None,
             self.peers,
         )
         self.driver.begin()

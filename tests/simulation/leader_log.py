@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from typing import Final
 
-from etcray.raft.ready import Role, SoftState
+from etcray.raft.events import EventKind, RaftEvent, Role
 from etcray_storage.protocol.types import NOBODY
 
 counts: Final[Counter[str]] = Counter()
@@ -15,14 +16,17 @@ failed_requests: Final[list[str]] = []
 
 
 class LeaderLog:
-    def __init__(self, _directory: object, _member: str) -> None: ...
+    def __init__(self, _directory: object, _member: str, _name: object) -> None:
+        self._leader = NOBODY
 
-    def note(self, before: SoftState, now: SoftState) -> None:
-        is_lost = before.leader != NOBODY
-        assert now.cause.what or not (is_lost or now.role is Role.LEADER), f"why did {before} become {now}?"
-        counts["leaders lost"] += is_lost
+    def note(self, events: Sequence[RaftEvent]) -> None:
+        for event in events:
+            if event.kind is EventKind.ROLE:
+                is_lost, self._leader = self._leader != NOBODY, event.peer
+                assert event.reason.what or not (is_lost or event.role is Role.LEADER), f"why {event}?"
+                counts["leaders lost"] += is_lost
 
-    def write(self, _name: object) -> None: ...
+    def write(self) -> None: ...
 
     def close(self) -> None: ...
 

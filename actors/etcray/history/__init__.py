@@ -89,6 +89,7 @@ Modules
     links            connects to the members, and finds the leader for every caller
     threads          runs and stops the background threads
     cluster_reads    gets the read index, leases and members; `member_logs` gets entries for `raft_log()`
+    member_events    gathers the table `raft_events`
     addon_interfaces how `actor` hands in the `source` thread of `etcray up --follow`
     replication/     calls between the copies, and fetching revisions from another copy
     maintenance/     backups, erasure, pruning, and following the control records

@@ -25,6 +25,7 @@ from typing import Final
 
 import msgspec
 
+from etcray.history import member_events
 from etcray.history.active_role import ActiveRole
 from etcray.history.addon_interfaces import Source, StartSource
 from etcray.history.cluster_reads import STALE_TIMEOUT_SECONDS, ClusterReads, Present
@@ -345,6 +346,10 @@ class HistoryService:
             if opened.store.is_erasing:
                 return QueryAnswer(UNAVAILABLE, f"{fetcher.why_not_at(present.revision)}. Retry later", 0)
             return _behind(fetcher.position, fetcher.problem or opened.copying.doing, present)
+        sides, events_warning = present.sides, ""
+        if "raft_events" in request.sql.lower() and not request.only_columns:
+            events, events_warning = member_events.gather(self._links, self._member_ids(deadline), deadline)
+            sides = sides._replace(raft_events=events)
         remaining_ms = int((deadline - time.monotonic()) * 1000)
         if remaining_ms <= 0:
             return QueryAnswer(TIMEOUT, f"the query timed out after {timeout_ms} ms, before it could run", 0)
@@ -361,8 +366,8 @@ class HistoryService:
             postgres=request.postgres,
             withheld=control.doubt,
             warning=self._source_warning(),
+            events_warning=events_warning,
         )
-        sides = present.sides
         if "requests" in request.sql.lower():
             sides = sides._replace(requests=opened.requests_now())
         snapshot = opened.store.snapshot()

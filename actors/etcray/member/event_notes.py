@@ -1,6 +1,6 @@
 """Writes a member's `events.log`: slow operations, failures, alarms and membership changes.
 
-Leader changes go to `leader_log`.
+Raft's events go to `leader_log`.
 """
 
 from __future__ import annotations

@@ -118,6 +118,7 @@ class Member:
             Kind.HASH_KV: opened.hash_kv,
             Kind.DEFRAGMENT: opened.defragment,
             Kind.LOG_ENTRIES: opened.log_entries,
+            Kind.RAFT_EVENTS: opened.raft_events,
         }
         self.waiting_calls = {
             kind: partial(self._guarded_steps, kind, call) for kind, call in waiting.items()

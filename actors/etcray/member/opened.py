@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import count
 from pathlib import Path
 from typing import Final
@@ -53,7 +53,9 @@ from etcray.protocol.member import (
     PeerView,
     decode_hash_kv_request,
 )
+from etcray.protocol.raft_events import RaftEventsReply
 from etcray.protocol.spec import ClusterSpec, MemberSpec, Overrides, Transport, waiting_polls_max
+from etcray.raft.events import RaftEvent
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Role, SoftState
 from etcray.support.process_usage import own_usage
@@ -115,7 +117,7 @@ class OpenMember:
         self.commit_at_start = recovered.commit_index
         self.clock = TickClock(time.monotonic, cluster.timing.heartbeat_seconds)
         """The clock for timeouts. The Raft timer reads it often enough to keep it running."""
-        self._leader_log = LeaderLog(self.directory.path, spec.name)
+        self._leader_log = LeaderLog(self.directory.path, spec.name, self._name_of)
         self._notes = EventNotes(
             self.directory.path, spec.name, recovered.machine, recovered.commit_index, self._name_of
         )
@@ -181,7 +183,8 @@ class OpenMember:
             lambda wanted: self.sender.want(wanted),
             lambda meta: self.installer.want(meta),
             self.fail,
-            self._leader_changed,
+            lambda: self.relay.leader_changed(),
+            self._decided,
             self.peers,
         )
         self.exchange: Exchange = Exchange(
@@ -298,9 +301,8 @@ class OpenMember:
 
     # --- callbacks between the parts ------------------------------------------------------------
 
-    def _leader_changed(self, before: SoftState, now: SoftState) -> None:
-        self._leader_log.note(before, now)
-        self.relay.leader_changed()
+    def _decided(self, events: Sequence[RaftEvent]) -> None:
+        self._leader_log.note(events)
         self.flusher.wake()
 
     def _after_sync(self) -> None:
@@ -373,7 +375,7 @@ class OpenMember:
         belongs to another member, and nothing may be created in it."""
         self.directory.check_owned()
         self.storage.maintain_log()
-        self._leader_log.write(self._name_of)
+        self._leader_log.write()
         self._notes.write()
         self.backups.poll()
         self.installer.poll()
@@ -407,6 +409,7 @@ class OpenMember:
             details = self.directory.path / "last-failure.txt"
             details.write_text(text)
             self._notes.failed(error, details)
+            self._leader_log.write()
         except (OSError, OperatingError) as e:
             text += f"(and no note of it was left in {self.directory.path}: {e})\n"
         finally:
@@ -456,6 +459,10 @@ class OpenMember:
             return LogEntriesReply(None)
         first, last = request.first_index, request.last_index
         return LogEntriesReply(read_piece(self.storage.log, first, last, with_payload=request.with_payload))
+
+    def raft_events(self, _empty: bytes) -> RaftEventsReply:
+        self.directory.check_owned()
+        return RaftEventsReply(self._leader_log.lines())
 
     # --- status and shutdown --------------------------------------------------------------------
 
@@ -605,7 +612,6 @@ class OpenMember:
         self.writer.close()
         self.applier.close()
         self.flusher.close()
-        self._leader_log.write(self._name_of)
         self._leader_log.close()
         self._notes.close()
         self.storage.close()

@@ -9,6 +9,7 @@ two versions serve together during a rolling upgrade, so messages only grow: see
     methods        the kinds of calls that a member takes
     member         their requests and replies; `counts` are a member's counters
     log_entries    those of `raft_log()`
+    raft_events    Raft's events as lines of the event log, and as rows
     envelope       Raft messages and snapshot chunks between members
     gateway        a gateway's status
     history        requests to the history actor, and its replies; `erasing` has those of an erasure

@@ -49,3 +49,5 @@ class Kind(IntEnum):
     CHECKED_READ = 43
     TERM = 44
     """A gateway's read at the leader, and its parallel question to a follower; see `api.CheckedRead`."""
+    RAFT_EVENTS = 50
+    """The history asks for a member's events; see `raft_events`."""

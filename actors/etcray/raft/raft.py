@@ -404,12 +404,7 @@ class Raft:
 
     def _soft_state(self) -> SoftState:
         state = self.state
-        return SoftState(role=state.role, leader=state.leader, term=state.term, cause=self._cause())
-
-    def _cause(self) -> Cause:
-        state = self.state
-        reasons = [event.reason for event in state.events if event.kind is EventKind.ROLE]
-        return next((cause for cause in (state.cause, *reversed(reasons)) if cause.what), state.cause)
+        return SoftState(role=state.role, leader=state.leader, term=state.term)
 
     def _is_soft_state_new(self) -> bool:
         handed, state = self._handed_soft_state, self.state

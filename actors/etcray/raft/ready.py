@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import msgspec
 
-from etcray.raft.events import NO_CAUSE, RaftEvent
-from etcray.raft.events import Cause as Cause
+from etcray.raft.events import RaftEvent
 from etcray.raft.events import Role as Role
 from etcray.raft.messages import Message
 from etcray.raft.progress import ProgressState
@@ -42,8 +41,6 @@ class SoftState(msgspec.Struct, frozen=True, kw_only=True):
     role: Role
     leader: MemberId
     term: Term
-    cause: Cause = NO_CAUSE
-    """The reason, if this state results from a leader change."""
 
 
 class SnapshotWanted(msgspec.Struct, frozen=True, kw_only=True):

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from etcray.errors import ClusterError
+from etcray.protocol.raft_events import EventRow, rows_of
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import ray_runtime
 from etcray.support.log_files import EventLogReader, Places
@@ -94,3 +95,9 @@ class ClusterLogs:
         here = "" if ray_runtime.is_client() else ray_runtime.own_node()
         for node in sorted(nodes - {"", here, *self._remote}):
             self._remote[node] = _RemoteLogs(node, self._directory)
+
+
+def raft_events_of(status: ClusterStatus) -> list[EventRow]:
+    """The cluster's Raft events by time, from the files on its machines. This needs no history, and includes
+    the members that are dead or removed."""
+    return rows_of(ClusterLogs(status, lambda: None)())

@@ -20,11 +20,11 @@ import re
 import sys
 import threading
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
-from logging import INFO, Formatter, LogRecord
+from logging import INFO, LogRecord
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
 from typing import Final
@@ -36,11 +36,13 @@ BYTES_MAX: Final = 1024 * 1024
 """At this size the file is rotated to `events.log.1`, which replaces the previous one."""
 
 NOTES_MAX: Final = 1_000
-"""The limit on queued events. Above it, the oldest are dropped."""
+"""The limit on queued events. Above it, the oldest are only counted."""
 
 LINES_MAX: Final = 10
 PERIOD_SECONDS: Final = 60.0
 """At most `LINES_MAX` events of one kind are written per period. Further ones are only counted."""
+OMITTED: Final = "omitted"
+"""The event that gives such a count."""
 
 WRITE_SECONDS: Final = 0.25
 """The interval of the background writer."""
@@ -70,11 +72,15 @@ def nothing(_event: str, **_fields: Value) -> None:
     """A `Note` that discards the event."""
 
 
+def _line(at: float, actor: str, event: str, fields: dict[str, Value]) -> str:
+    when = datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return f"{when} {quoted(actor)} {described(event, fields)}"
+
+
 def add_to_failure_log(at: float, actor: str, event: str, fields: dict[str, Value]) -> None:
     """Does nothing unless ETCRAY_FAILURE_LOG is set. The `process` field defaults to this process."""
     if path := os.environ.get(FAILURE_LOG):
-        when = datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        line = f"{when} {quoted(actor)} {described(event, {'process': os.getpid(), **fields})}\n"
+        line = _line(at, actor, event, {"process": os.getpid(), **fields}) + "\n"
         try:
             with open(path, "ab", buffering=0) as file:  # one write: many processes append
                 file.write(line.encode())
@@ -117,21 +123,15 @@ class _File(RotatingFileHandler):
         """Ignore write errors. A full disk is reported elsewhere."""
 
 
-class EventFile:
+class _EventFile:
     """One actor's log on disk: at most two files of `bytes_max` each."""
 
     def __init__(self, path: Path, actor: str, bytes_max: int) -> None:
-        self._actor = quoted(actor)
+        self._actor = actor
         self._file = _File(path, maxBytes=bytes_max, backupCount=1, encoding="utf-8", delay=True)
-        formatter = Formatter("%(asctime)s.%(msecs)03dZ %(name)s %(message)s", "%Y-%m-%dT%H:%M:%S")
-        formatter.converter = time.gmtime
-        self._file.setFormatter(formatter)
 
-    def write(self, at: float, text: str) -> None:
-        """`text` is an event formatted by `described`."""
-        record = LogRecord(self._actor, INFO, "", 0, text, None, None)
-        record.created, record.msecs = at, at % 1 * 1000
-        self._file.handle(record)
+    def write(self, at: float, event: str, fields: dict[str, Value]) -> None:
+        self._file.handle(LogRecord("", INFO, "", 0, _line(at, self._actor, event, fields), None, None))
 
     def close(self) -> None:
         with suppress(OSError):  # flushing fails if the disk is full
@@ -141,20 +141,36 @@ class EventFile:
 class _Sort:
     """Counts the events of one kind in the period that began at `since`."""
 
-    def __init__(self, since: float) -> None:
+    def __init__(self, since: float, event: str, shared: dict[str, Value]) -> None:
         self.since = since
         self.lines = 0
         self.omitted = 0
+        self._event, self._shared = event, shared
+
+    def summary(self) -> dict[str, Value]:
+        return {"of": self._event, "times": self.omitted, **self._shared}
 
 
 class EventLog:
     """A buffered, rate-limited event log. Thread-safe."""
 
-    def __init__(self, path: Path, actor: str) -> None:
+    def __init__(
+        self,
+        path: Path,
+        actor: str,
+        bytes_max: int | None = None,
+        *,
+        lines_max: int | None = None,
+        per: tuple[str, ...] = (),
+    ) -> None:
+        """Events that differ in one of the fields `per` count as different kinds for the rate limit."""
+        self._lines_max, self._per = lines_max or LINES_MAX, per
+        self._overflow: Counter[str] = Counter()
+        """The events that found no room in the queue."""
         self._notes: deque[tuple[float, str, dict[str, Value]]] = deque(maxlen=NOTES_MAX)
         self._actor = actor
-        self._file = EventFile(path, actor, BYTES_MAX)
-        self._sorts: dict[str, _Sort] = {}
+        self._file = _EventFile(path, actor, bytes_max or BYTES_MAX)
+        self._sorts: dict[tuple[Value, ...], _Sort] = {}
         self._writing = threading.Lock()
         self._closing = threading.Event()
         self._is_closed = False
@@ -163,6 +179,9 @@ class EventLog:
     def note(self, event: str, **fields: Value) -> None:
         """Queue an event without blocking. `event` must come from a small fixed set; details go in
         `fields`."""
+        if len(self._notes) == self._notes.maxlen:
+            with suppress(IndexError):  # the writer has just emptied the queue
+                self._overflow[self._notes.popleft()[1]] += 1
         self._notes.append((time.time(), event, fields))
 
     def start(self, poll: Callable[[], None] = lambda: None) -> None:
@@ -177,12 +196,19 @@ class EventLog:
         try:
             while self._notes:
                 self._take(*self._notes.popleft())
+            for event in list(self._overflow):
+                self._file.write(time.time(), OMITTED, {"of": event, "times": self._overflow.pop(event)})
             self._sum_up(time.time() - (0.0 if is_last else PERIOD_SECONDS))
             if is_last:
                 self._is_closed = True
                 self._file.close()
         finally:
             self._writing.release()
+
+    def omitted_so_far(self) -> list[str]:
+        """The lines that will count the omitted events when their periods end."""
+        sorts = [sort for sort in list(self._sorts.values()) if sort.omitted]
+        return [_line(time.time(), self._actor, OMITTED, sort.summary()) for sort in sorts]
 
     def close(self) -> None:
         """Write the remaining events. Idempotent; later events are lost."""
@@ -199,25 +225,27 @@ class EventLog:
     def _take(self, at: float, event: str, fields: dict[str, Value]) -> None:
         if event in FAILURES:
             add_to_failure_log(at, self._actor, event, fields)
-        sort = self._sorts.get(event)
+        shared = {name: fields[name] for name in self._per if name in fields}
+        kind = (event, *shared.values())
+        sort = self._sorts.get(kind)
         if sort is None or not sort.since <= at < sort.since + PERIOD_SECONDS:
-            self._end(event)
-            sort = self._sorts[event] = _Sort(at)
-        if sort.lines < LINES_MAX:
+            self._end(kind)
+            sort = self._sorts[kind] = _Sort(at, event, shared)
+        if sort.lines < self._lines_max:
             sort.lines += 1
-            self._file.write(at, described(event, fields))
+            self._file.write(at, event, fields)
         else:
             sort.omitted += 1
 
     def _sum_up(self, before: float) -> None:
         """Write the count of omitted events for each period that began at or before `before`."""
-        for event in [event for event, sort in self._sorts.items() if sort.since <= before]:
-            self._end(event)
+        for kind in [kind for kind, sort in self._sorts.items() if sort.since <= before]:
+            self._end(kind)
 
-    def _end(self, event: str) -> None:
-        sort = self._sorts.pop(event, None)
+    def _end(self, kind: tuple[Value, ...]) -> None:
+        sort = self._sorts.pop(kind, None)
         if sort is not None and sort.omitted:
-            self._file.write(time.time(), described("omitted", {"of": event, "times": sort.omitted}))
+            self._file.write(time.time(), OMITTED, sort.summary())
 
 
 def beside(cluster_directory: str, actor: str) -> Path:

@@ -16,7 +16,9 @@ from typing import Any, Final, NamedTuple
 
 from etcray.support.event_log import NUMBER
 
-PATTERNS: Final = ("*.log", "*.log.1", "*/leader.log", "*/leader.log.1", "*/events.log", "*/events.log.1")
+PATTERNS: Final = tuple(
+    f"{name}{suffix}" for name in ("*", "*/leader", "*/attempts", "*/events") for suffix in (".log", ".log.1")
+)
 """Globs relative to a cluster's directory. They also match the logs of removed members."""
 
 Places = dict[int, int]
@@ -46,15 +48,20 @@ class EventLogReader:
 
     def read(self, directory: str, places: Places) -> tuple[list[str], Places]:
         """Return the complete lines after these offsets, and the new offsets."""
-        lines: dict[Path, list[str]] = {}
-        reached: Places = {}
-        for path in sorted(path for pattern in PATTERNS for path in Path(directory).glob(pattern)):
-            with suppress(OSError), path.open("rb") as file:  # it may have been renamed just now
-                inode = os.fstat(file.fileno()).st_ino
-                if inode not in reached:
-                    lines[path], reached[inode] = _read_behind(file, places.get(inode, 0))
-        # `x.log` is read before `x.log.1` in case it is rotated meanwhile, but its lines go last.
-        return [line for path in sorted(lines, reverse=True) for line in lines[path]], reached
+        return lines_of((path for pattern in PATTERNS for path in Path(directory).glob(pattern)), places)
+
+
+def lines_of(paths: Iterable[Path], places: Places) -> tuple[list[str], Places]:
+    """As `EventLogReader.read`, for those of these files that exist."""
+    lines: dict[Path, list[str]] = {}
+    reached: Places = {}
+    for path in sorted(paths):
+        with suppress(OSError), path.open("rb") as file:  # it may have been renamed just now
+            inode = os.fstat(file.fileno()).st_ino
+            if inode not in reached:
+                lines[path], reached[inode] = _read_behind(file, places.get(inode, 0))
+    # `x.log` is read before `x.log.1` in case it is rotated meanwhile, but its lines go last.
+    return [line for path in sorted(lines, reverse=True) for line in lines[path]], reached
 
 
 def _read_behind(file: Any, place: int) -> tuple[list[str], int]:

@@ -94,6 +94,22 @@ def merged(gaps: Iterable[Gap]) -> list[Gap]:
     return joined
 
 
+RAFT_EVENTS_SCHEMA: Final = pa.schema(
+    [
+        ("position", pa.int64()),
+        ("time", pa.timestamp("us", "UTC")),
+        ("member", pa.string()),
+        ("event", pa.string()),
+        ("term", pa.int64()),
+        ("role", pa.string()),
+        ("peer", pa.string()),
+        ("index", pa.int64()),
+        ("reason", pa.string()),
+        ("previous_leader", pa.string()),
+    ]
+)
+
+
 class Requests(NamedTuple):
     """The audit log as one query sees it."""
 
@@ -122,6 +138,7 @@ class SideTables(NamedTuple):
     are_known: bool = True
     """False if no member reported the leases and members."""
     logs: MemberLogs | None = None
+    raft_events: pa.Table = RAFT_EVENTS_SCHEMA.empty_table()
 
 
 def empty_sides() -> SideTables:

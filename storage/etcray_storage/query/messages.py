@@ -64,6 +64,8 @@ class Query(msgspec.Struct, frozen=True):
     """The settings of the PostgreSQL session that it comes from, which also gives it PostgreSQL's catalog."""
     warning: str = ""
     """This is added to the warnings of a result that reads the history."""
+    events_warning: str = ""
+    """This is added to the warnings of a result that reads `raft_events`."""
 
 
 class LogRange(msgspec.Struct, frozen=True):
@@ -101,7 +103,7 @@ class Kind(IntEnum):
 
 class Run(msgspec.Struct, frozen=True):
     """A query, and the snapshot that it runs on. The body holds the tables, in the order of their sizes
-    here: the tail's new rows, leases, members, compactions, requests, log entries."""
+    here: the tail's new rows, leases, members, compactions, requests, Raft's events, log entries."""
 
     query: Query
     position: int

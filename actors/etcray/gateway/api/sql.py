@@ -168,6 +168,8 @@ class SqlApi:
             return QueryReply(error_code="busy", error_message=text)
         self._running += 1
         try:
+            if "raft_events" in query.sql.lower() and await asyncio.to_thread(_needs_no_quorum, query.sql):
+                query = msgspec.structs.replace(query, stale=True)
             sight = await self._readable_ranges(by, query.stale)
             query = msgspec.structs.replace(query, query_id=uuid.uuid4().hex, **sight._asdict())
             return await self._ask(channel, query)
@@ -209,6 +211,13 @@ async def _cancel(channel: HistoryChannel, query_id: str) -> None:
         await channel.cancel(query_id)
     except HistoryUnreachableError:
         return  # the query died with the actor
+
+
+def _needs_no_quorum(sql: str) -> bool:
+    """Raft's events have no revision to wait for, and are wanted most when there is no leader."""
+    from etcray_storage.query.views.schema import reads_only_raft_events  # imports Arrow
+
+    return reads_only_raft_events(sql)
 
 
 def _json_answer(reply: QueryReply) -> bytes:

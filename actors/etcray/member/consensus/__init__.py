@@ -17,5 +17,5 @@ the batches of several gateways share one (`group_commit`), and large batches wa
 `raft_config` configures the core.
 `reconfiguration` checks membership changes, `cluster_version` knows which version all members support, and
 `refusals` keeps newer commands, and a superseded cluster's writes, out of the log. `internal_commands`
-proposes the leader's own commands, `load` measures its calls, and `leader_log` records leader changes.
+proposes the leader's own commands, `load` measures its calls, and `leader_log` keeps Raft's events.
 """

@@ -46,9 +46,10 @@ from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.peers import Peers
 from etcray.member.work import Activity, Work
 from etcray.raft.errors import NotLeaderError
+from etcray.raft.events import Cause, EventKind, RaftEvent
 from etcray.raft.messages import Message
 from etcray.raft.raft import Raft
-from etcray.raft.ready import Cause, Ready, ReadyRecord, Role, SnapshotWanted, SoftState, Status
+from etcray.raft.ready import Ready, ReadyRecord, Role, SnapshotWanted, SoftState, Status
 from etcray.support import timers
 from etcray.support.waiters import ReadWaiter, Waiter
 from etcray_storage.log import Record
@@ -104,10 +105,11 @@ class Driver:
         on_snapshot_wanted: Callable[[SnapshotWanted], None],
         on_snapshot: Callable[[SnapshotMeta], None],
         on_failure: Callable[[BaseException], None],
-        on_leader: Callable[[SoftState, SoftState], None],
+        on_leader: Callable[[], None],
+        on_events: Callable[[Sequence[RaftEvent]], None],
         peers: Peers,
     ) -> None:
-        """`on_leader` is called under the mutex with the old and new state, whenever the leader changes."""
+        """`on_leader` is called whenever the leader changes. It and `on_events` run under the mutex."""
         self._raft = raft
         self._writer = writer
         self._hard_state = hard_state
@@ -117,6 +119,7 @@ class Driver:
         self._on_snapshot = on_snapshot
         self._on_failure = on_failure
         self._on_leader = on_leader
+        self._on_events = on_events
         self._peers = peers
         self._mutex = peers.mutex
         self._unsynced: deque[list[Message]] = deque()
@@ -149,6 +152,7 @@ class Driver:
         """Start taking part in consensus. Entries that are already known to be committed are
         applied first."""
         with self._mutex:
+            self._report_idle("started")
             self._perform()
 
     def start_timer(self, pause_max: float, on_pause: Callable[[float], None]) -> None:
@@ -162,10 +166,9 @@ class Driver:
         applied state stays readable."""
         with self._mutex:
             self._retired = True
-            before = self.soft_state
-            cause = Cause("removed from the cluster")
-            self.soft_state = SoftState(role=Role.FOLLOWER, leader=NOBODY, term=before.term, cause=cause)
-            self._on_leader(before, self.soft_state)
+            self.soft_state = SoftState(role=Role.FOLLOWER, leader=NOBODY, term=self.soft_state.term)
+            self._on_leader()
+            self._report_idle("removed from the cluster")
             transitions, self._transitions = self._transitions, []
             reads, self._reads = self._reads, {}
         self._applier.give_up_all()
@@ -445,8 +448,15 @@ class Driver:
                 lost.resolve(None)
         for wanted in ready.snapshots_wanted:
             self._on_snapshot_wanted(wanted)
+        if ready.events:
+            self._on_events(ready.events)
         if ready.soft_state is not None:
             self._publish_state(ready.soft_state)
+
+    def _report_idle(self, why: str) -> None:
+        """Report that this member follows nobody, at the start and the end of its part in Raft."""
+        term, index = self.soft_state.term, self._raft.status().last_index
+        self._on_events([RaftEvent(EventKind.ROLE, term, Role.FOLLOWER, NOBODY, index, Cause(why))])
 
     def _persist(self, record: ReadyRecord | None, promises: tuple[Message, ...]) -> None:
         """Submit the record to the log writer; `promises` are sent once it is durable. Without a record, they
@@ -498,4 +508,4 @@ class Driver:
         if before.leader != NOBODY:
             self._applier.give_up_all()
         if before.leader != NOBODY or soft_state.leader != NOBODY:
-            self._on_leader(before, soft_state)
+            self._on_leader()

@@ -1,68 +1,79 @@
-"""A human-readable log of the leader changes that a member saw, with their reasons.
+"""Keeps a member's Raft events in two event logs. `protocol.raft_events` describes the lines.
 
-    2026-12-20T10:15:01.123Z member2 leaderless term=7 before=member1 reason="its process ended"
-    2026-12-20T10:15:01.140Z member2 leads term=8 reason="elected with 2 of 3 votes"
-    2026-12-20T10:15:01.141Z member3 follows term=8 leader=member2 reason="higher term of member2"
+`leader.log` has what happens a few times in a term: changes of leader and term, votes, truncations and
+snapshots. It has no rate limit, so even a storm of elections is complete. `attempts.log` has what can repeat
+without end while nothing changes: pre-votes, and snapshots that fail. It is limited for each kind, term and
+peer, and being another file, it never pushes an election out.
 
-Each line begins with the UTC time and the member, so the files of all members can be merged by sorting. The
-driver only queues a change; the flusher writes it. A line that cannot be written is dropped, since nothing
-depends on the file.
+The driver only queues an event; the flusher writes it.
 """
 
 from __future__ import annotations
 
-import time
-from collections import deque
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Sequence
+from itertools import count
 from pathlib import Path
 from typing import Final
 
-from etcray.raft.ready import Role, SoftState
-from etcray.support.event_log import EventFile, Value, described
+from etcray.protocol.raft_events import line_of
+from etcray.raft.events import EventKind, RaftEvent
+from etcray.support.event_log import OMITTED, EventLog, described, quoted
+from etcray.support.log_files import lines_of, parse
 from etcray_storage.protocol.types import NOBODY, MemberId
 
 FILE_NAME: Final = "leader.log"
+ATTEMPTS_FILE_NAME: Final = "attempts.log"
 
 BYTES_MAX: Final = 256 * 1024
-"""At this size the file is rotated to `leader.log.1`, which keeps a few thousand changes."""
+"""At this size a file is rotated. So each log keeps at least the last 2,000 or so events."""
 
-NOTES_MAX: Final = 1_000
-"""The most unwritten changes; beyond it the oldest are dropped."""
+_ATTEMPTS: Final = frozenset(
+    {EventKind.PRE_CAMPAIGN, EventKind.PRE_VOTE, EventKind.PRE_VOTE_REFUSED, EventKind.SNAPSHOT_FAILED}
+)
 
 
 class LeaderLog:
-    """`note` may be called from any thread; `write` and `close` from one at a time."""
+    """`note` is called under the driver's mutex; the others from any thread."""
 
-    def __init__(self, directory: Path, member: str) -> None:
-        self._notes: deque[tuple[float, SoftState, SoftState]] = deque(maxlen=NOTES_MAX)
-        self._file = EventFile(directory / FILE_NAME, member, BYTES_MAX)
+    def __init__(self, directory: Path, member: str, name: Callable[[MemberId], str]) -> None:
+        self._directory = directory
+        self._name = name
+        self._changes = EventLog(directory / FILE_NAME, member, BYTES_MAX, lines_max=sys.maxsize)
+        self._attempts = EventLog(directory / ATTEMPTS_FILE_NAME, member, BYTES_MAX, per=("term", "peer"))
+        self._leader, self._term = NOBODY, -1
+        self._numbers = count(1)
+        """They order the events of one millisecond across the two files."""
 
-    def note(self, before: SoftState, now: SoftState) -> None:
-        """Queue a leader change. Never blocks."""
-        self._notes.append((time.time(), before, now))
+    def note(self, events: Sequence[RaftEvent]) -> None:
+        """Queue the events. Never blocks."""
+        for event in events:
+            line, fields = line_of(event, self._leader, self._name)
+            is_attempt = event.kind in _ATTEMPTS
+            if event.kind is EventKind.ROLE:
+                is_attempt = event.peer == self._leader == NOBODY and event.term == self._term
+                self._leader, self._term = event.peer, event.term
+            (self._attempts if is_attempt else self._changes).note(line, **fields, number=next(self._numbers))
 
-    def write(self, name: Callable[[MemberId], str]) -> None:
-        """Write the queued changes. `name` maps a member ID to its name."""
-        while self._notes:
-            at, before, now = self._notes.popleft()
-            self._file.write(at, describe_change(before, now, name))
+    def write(self) -> None:
+        self._changes.write()
+        self._attempts.write()
+
+    def lines(self) -> list[str]:
+        """All events that are kept, also those of earlier processes, and `omitted` lines for the others."""
+        self.write()
+        return [*self._kept(FILE_NAME), *self._kept(ATTEMPTS_FILE_NAME), *self._attempts.omitted_so_far()]
+
+    def _kept(self, file_name: str) -> list[str]:
+        path, older = self._directory / file_name, self._directory / f"{file_name}.1"
+        lines, _ = lines_of([path, older], {})
+        first = next(filter(None, map(parse, lines)), None)
+        if first is None or not older.exists():
+            return lines
+        reason = f"{file_name} was rotated: older events may have been dropped"
+        omitted = described(OMITTED, {"of": EventKind.ROLE.value, "reason": reason})
+        return [f"{first.time} {quoted(first.actor)} {omitted}", *lines]
 
     def close(self) -> None:
-        self._file.close()
-
-
-def describe_change(before: SoftState, now: SoftState, name: Callable[[MemberId], str]) -> str:
-    """The event's name and its fields, as one line."""
-    fields: dict[str, Value] = {"term": now.term}
-    if now.role is Role.LEADER:
-        event = "leads"
-    elif now.leader != NOBODY:
-        event = "follows"
-        fields["leader"] = name(now.leader)
-    else:
-        event = "leaderless"
-    if before.leader != NOBODY:
-        fields["before"] = name(before.leader)
-    if now.cause.what:
-        fields["reason"] = now.cause.described(name)
-    return described(event, fields)
+        self._changes.close()
+        self._attempts.close()

@@ -108,3 +108,5 @@ def warnings_of_cluster(run: Run, prepared: Prepared, *, reads_the_present: bool
         yield wording.BEING_COPIED
     if "requests" in prepared.allowed.names and not run.keeps_requests:
         yield wording.NO_AUDIT_LOG
+    if "raft_events" in prepared.allowed.names and run.query.events_warning:
+        yield run.query.events_warning

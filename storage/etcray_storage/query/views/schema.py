@@ -63,6 +63,7 @@ TABLES: Final = {
     "kubernetes_history": "every change of every Kubernetes object, decoded, with its field manager",
     "leases": "current leases",
     "members": "current cluster members",
+    "raft_events": "each member's campaigns, votes, changes of role, truncations and snapshots",
     "compactions": "compactions that the history has observed",
     "requests": "audit log of client requests (`etcray up --audit`); requires the role root",
     "erasures": "erasures of past values, and redacted prefixes",
@@ -99,8 +100,8 @@ CORRELATED_CHANGES: Final = "store.correlated_changes"
 """Among the names for `statements`, this asks for the form of `changes` that suits a correlated subquery."""
 
 ROOT_ONLY: Final = frozenset({"requests", "raft_log"})
-NOT_EXPORTED: Final = frozenset({"change_log"})
-"""An export lacks `change_log`, because that compares values in Python."""
+NOT_EXPORTED: Final = frozenset({"change_log", "raft_events"})
+"""An export lacks `change_log`, which compares values in Python, and `raft_events`, which members keep."""
 
 OF_REVISIONS: Final = frozenset(
     {"history", "history_with_previous", "history_of", "prefixes", "lifetimes", "locks", "kubernetes_history"}
@@ -202,6 +203,11 @@ def may_use_times(sql: str) -> bool:
     """Whether a statement needs the history's timeline."""
     lowered = sql.lower()
     return any(name in lowered for name in (*OF_TIMES, *TIME_COLUMNS, "change_log"))
+
+
+def reads_only_raft_events(sql: str) -> bool:
+    """Whether a statement names `raft_events` and, even in its strings and comments, no other table."""
+    return NAMES.intersection(re.findall(r"\w+", sql.lower())) == {"raft_events"}
 
 
 def may_read_values(tables: Set[str], columns: Set[str]) -> bool:
@@ -646,6 +652,7 @@ _SIDES: Final = {
         FROM store.lease_rows
         LEFT JOIN (SELECT lease AS id, count(*) AS keys FROM kv WHERE lease <> 0 GROUP BY lease) attached
         USING (id)""",
+    "raft_events": "CREATE VIEW raft_events AS FROM store.raft_event_rows",
     "members": "CREATE VIEW members AS SELECT * FROM store.member_rows",
     "compactions": """CREATE VIEW compactions AS
         SELECT revision, make_timestamptz(time_ms * 1000) AS compacted_at FROM store.compaction_rows""",

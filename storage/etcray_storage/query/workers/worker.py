@@ -41,7 +41,15 @@ PAUSE_SECONDS: Final = 0.05
 """A worker opens the next query's instance after this long without a query. Any sooner, it would compete for
 the CPU with the processes that deliver its answer."""
 
-RELATIONS: Final = ("tail", "lease_rows", "member_rows", "compaction_rows", "request_rows", "log_rows")
+RELATIONS: Final = (
+    "tail",
+    "lease_rows",
+    "member_rows",
+    "compaction_rows",
+    "request_rows",
+    "raft_event_rows",
+    "log_rows",
+)
 TAIL_CHUNKS_MAX: Final = 64
 """More tail tables than this are concatenated, because each adds to a scan's cost."""
 _JSON_ENCODINGS: Final = ("utf-8-sig", "utf-16", "utf-16-be", "utf-16-le", "utf-32", "utf-32-be", "utf-32-le")
@@ -143,7 +151,7 @@ def warm_up(memory_mib: int) -> None:
     sides = empty_sides()
     compactions = COMPACTIONS_SCHEMA.empty_table()
     tables = (ROWS_SCHEMA.empty_table(), sides.leases, sides.members, compactions, sides.requests.rows)
-    relations = dict(zip(RELATIONS, (*tables, LOG_ROWS_SCHEMA.empty_table()), strict=True))
+    relations = dict(zip(RELATIONS, (*tables, sides.raft_events, LOG_ROWS_SCHEMA.empty_table()), strict=True))
     query = Query("", "SELECT *, now() FROM history WHERE value_json->>'a' = key_text ORDER BY committed_at")
     run = Run(query, 1, [], [], 0, [], memory_mib)
     answer: QueryAnswer = Sandbox(lambda _: Dialect()).run(run, relations)

@@ -110,6 +110,7 @@ class WorkerProcess:
             if compactions
             else COMPACTIONS_SCHEMA.empty_table(),
             sides.requests.rows,
+            sides.raft_events,
             sides.logs.rows if sides.logs else LOG_ROWS_SCHEMA.empty_table(),
         )
         bodies = [_encoded(table) for table in tables]
