@@ -8,6 +8,7 @@ decide nothing themselves. So do the older fields of the status, such as `ready`
     rules         the other rules that need only the answers of the members and the history
     supervised    the list as the supervisor sees it, and the status fields that follow from it
     unsupervised  the list as a gateway sees it while the supervisor does not answer
+    matching      each follower's match index and lag, for both
     starting      replaces the alarms that only mean that an answer has not come yet
     timeline      adds since when each condition holds
 

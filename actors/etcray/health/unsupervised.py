@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from etcray.health import kinds, rules
 from etcray.health.alarms import report_alarms
+from etcray.health.matching import match_fields
 from etcray.protocol.conditions import Condition
 from etcray.protocol.gateway_view import GatewayView, HistoryView, MemberView
 from etcray.protocol.history import HistoryStatus
@@ -59,6 +60,7 @@ def view_of(
             term=one.term,
             applied_index=one.applied_index,
             revision=one.revision,
+            **match_fields(statuses.values(), one.member),
         )
         for one in statuses.values()
     ]

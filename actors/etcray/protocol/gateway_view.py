@@ -25,6 +25,9 @@ class MemberView(msgspec.Struct, frozen=True, kw_only=True):
     term: int
     applied_index: int
     revision: int
+    match_index: int | None = None
+    """This and `match_lag` mean the same as in `status.MemberReport`."""
+    match_lag: int | None = None
 
 
 class HistoryView(msgspec.Struct, frozen=True, kw_only=True):

@@ -85,6 +85,10 @@ class MemberReport(ActorReport, frozen=True, kw_only=True):
     """Both URL fields come from the replicated list, and are empty while the member is not in it."""
     quarantined: bool = False
     """The member's disk is damaged or lacks acknowledged data, so it will not open again."""
+    match_index: int | None = None
+    """The leader knows that this member has its log up to here. None for the leader, and while unknown."""
+    match_lag: int | None = None
+    """How many entries the leader's log has after `match_index`."""
 
     @property
     def doing(self) -> str:

@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from etcray.health.alarms import report_alarms
+from etcray.health.matching import match_fields
 from etcray.health.supervised import Observations, Voters
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.spec import ClusterSpec
@@ -217,6 +218,8 @@ def _listed(lifecycle: Lifecycle, reports: list[MemberReport]) -> tuple[MemberRe
     newest = newest_status(lifecycle)
     listed = {member.id: member for member in newest.members} if newest is not None else {}
     committed = max((report.commit_index for report in reports), default=0)
+    now, members = lifecycle.clock(), members_of(lifecycle.records)
+    recent = [m.status for m in members if m.status is not None and m.silent_seconds(now) < SILENT_SECONDS]
     return tuple(
         msgspec.structs.replace(
             report,
@@ -226,6 +229,7 @@ def _listed(lifecycle: Lifecycle, reports: list[MemberReport]) -> tuple[MemberRe
             lag=committed - report.applied_index if report.ready else 0,
             peer_urls=listed[report.id].peer_urls,
             client_urls=listed[report.id].client_urls,
+            **match_fields(recent, report.id),
         )
         if report.id in listed
         else report

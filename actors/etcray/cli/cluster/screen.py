@@ -15,6 +15,7 @@ from etcray.config.option_types import show_age
 from etcray.health import kinds
 from etcray.launching.serving.readiness import describe_missing
 from etcray.protocol.conditions import Condition, Severity
+from etcray.protocol.gateway_view import MemberView
 from etcray.protocol.history import BackupStatus
 from etcray.protocol.spec import ClientTls
 from etcray.protocol.status import (
@@ -267,9 +268,17 @@ def member_cells(member: MemberReport) -> list[str]:
         role_of(member),
         str(member.term),
         str(member.applied_index),
+        *match_cells(member),
         str(member.process_id or "-"),
         state_of(member),
     ]
+
+
+def match_cells(member: MemberReport | MemberView) -> list[str]:
+    """The cells under MATCH_TITLES. The leader has no match index, and a follower's may be unknown."""
+    if member.match_index is None:
+        return ["-" if member.role == "leader" else "?"] * len(MATCH_TITLES)
+    return [str(member.match_index), str(member.match_lag)]
 
 
 def role_of(member: MemberReport) -> str:
@@ -359,7 +368,8 @@ def state_of(actor: ActorReport) -> str:
     return state
 
 
-MEMBER_TITLES = ("member", "id", "role", "term", "applied", "pid", "state")
+MATCH_TITLES = ("match", "match lag")
+MEMBER_TITLES = ("member", "id", "role", "term", "applied", *MATCH_TITLES, "pid", "state")
 
 
 def cluster_table(status: ClusterStatus) -> Table:
@@ -368,7 +378,8 @@ def cluster_table(status: ClusterStatus) -> Table:
 
     table = Table(box=None, pad_edge=False, header_style="dim")
     for title in MEMBER_TITLES:
-        table.add_column(title, justify="right" if title in ("term", "applied", "pid") else "left")
+        is_number = title in ("term", "applied", *MATCH_TITLES, "pid")
+        table.add_column(title, justify="right" if is_number else "left")
     if is_spread(status):
         table.add_column("node")
 
@@ -379,13 +390,24 @@ def cluster_table(status: ClusterStatus) -> Table:
         style = "green" if member.role == "leader" else None if member.phase == "serving" else "red"
         add(member, member_cells(member), style)
     for gateway in status.gateways:
-        cells = [gateway.name, gateway.endpoint, "gateway", "", "", str(gateway.process_id or "-")]
+        cells = [gateway.name, gateway.endpoint, "gateway", "", "", "", "", str(gateway.process_id or "-")]
         add(gateway, [*cells, state_of(gateway)], None if gateway.phase == "serving" else "red")
     for copy in status.histories:
         name, held, behind, revision = history_cells(copy)
-        cells = [name, held, _with_role(status, copy, behind), "", revision, str(copy.process_id or "-")]
+        cells = [
+            name,
+            held,
+            _with_role(status, copy, behind),
+            "",
+            revision,
+            "",
+            "",
+            str(copy.process_id or "-"),
+        ]
         add(copy, [*cells, state_of(copy)], None if copy.phase == "serving" else "red")
-    add(status.supervisor, ["supervisor", "", "", "", "", str(status.supervisor.process_id), ""], None)
+    add(
+        status.supervisor, ["supervisor", "", "", "", "", "", "", str(status.supervisor.process_id), ""], None
+    )
     return table
 
 

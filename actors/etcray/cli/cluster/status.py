@@ -19,7 +19,14 @@ import msgspec
 import typer
 
 from etcray.cli.client_options import Login, client_of
-from etcray.cli.cluster.screen import backup_text, condition_line, describe, name_worst
+from etcray.cli.cluster.screen import (
+    MATCH_TITLES,
+    backup_text,
+    condition_line,
+    describe,
+    match_cells,
+    name_worst,
+)
 from etcray.cli.options import Requirement, Running
 from etcray.cli.output import columns
 from etcray.client import Client
@@ -235,10 +242,11 @@ def conditions_at(client: Client) -> Sequence[Condition]:
 def _unsupervised(left: Survivors, view: GatewayView) -> Answer:
     conditions = _with_probes(left, view.conditions)
     leading = f"{view.leader} leads" if view.leader else "no leader"
-    rows = [("member", "id", "role", "term", "applied")]
+    rows = [("member", "id", "role", "term", "applied", *MATCH_TITLES)]
     for member in view.members:
         role = "learner" if member.learner else member.role
-        rows.append((member.name, member.id, role, str(member.term), str(member.applied_index)))
+        numbers = str(member.term), str(member.applied_index), *match_cells(member)
+        rows.append((member.name, member.id, role, *numbers))
     lines = [
         f"{left.describe(_state(left, conditions))}; {leading}{name_worst(conditions)}",
         *map(condition_line, conditions),
