@@ -133,8 +133,7 @@ def test_pieces_are_of_one_state_of_the_log(tmp_path, monkeypatch: pytest.Monkey
     }
 
     def call(_member: int, _kind: Kind, request: bytes, _seconds: float) -> bytes:
-        applier = SimpleNamespace(machine=SimpleNamespace(revision=5))
-        member = SimpleNamespace(storage=SimpleNamespace(log=log), applier=applier)
+        member = SimpleNamespace(storage=SimpleNamespace(log=log), outcomes=SimpleNamespace(revision=5))
         reply = msgspec.msgpack.encode(OpenMember.log_entries(member, request))
         changes.pop(change, lambda: None)()
         return reply

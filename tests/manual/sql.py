@@ -13,7 +13,7 @@ from tests.history.model import Model, ask, open_store, rows_of
 from tests.manual.markdown import anchor, code, line, table
 
 ARGUMENTS = {"kv_at": "5", "kv_as_of": "now()", "changes": "2, 5", "history_of": "'a'", "prefixes": "1"}
-ARGUMENTS |= {"raft_log": "NULL", "json_changes": "NULL, NULL", "change_log": ""}
+ARGUMENTS |= {"raft_log": "NULL", "raft_commands": "NULL", "json_changes": "NULL, NULL", "change_log": ""}
 
 COLUMNS = {
     "key": "The key.",

@@ -173,7 +173,7 @@ def _metrics(route: str, text: str) -> Iterator[str]:
 
 def of_sql() -> Iterator[str]:
     arguments = {"kv_at": "5", "kv_as_of": "now()", "changes": "2, 5", "history_of": "'a'", "prefixes": "1"}
-    arguments |= {"raft_log": "NULL", "json_changes": "NULL, NULL", "change_log": ""}
+    arguments |= {"raft_log": "NULL", "raft_commands": "NULL", "json_changes": "NULL, NULL", "change_log": ""}
     model = Model()
     model.grow(random.Random(1), 10)
     with tempfile.TemporaryDirectory() as directory:

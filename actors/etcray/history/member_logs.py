@@ -1,4 +1,4 @@
-"""Fetches members' logs for a query that calls `raft_log()`, piece by piece."""
+"""Fetches members' logs for a query that calls `raft_log()` or `raft_commands()`, piece by piece."""
 
 from __future__ import annotations
 
@@ -10,16 +10,18 @@ import msgspec
 import pyarrow as pa
 
 from etcray.history.links import MemberLinks
-from etcray.protocol.log_entries import LogEntriesRequest, decode_reply
+from etcray.protocol.log_entries import AppliedEntry, LogEntriesRequest, decode_reply
 from etcray.protocol.member import encode
 from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.history.erasures import Erasure, without_payloads
 from etcray_storage.history.rows import MemberLogs, SideTables
-from etcray_storage.log.columns import arrow_table
+from etcray_storage.log.columns import EntryRow, arrow_table
 from etcray_storage.log.table import Piece
+from etcray_storage.machine.outcomes import decode_outcomes
 from etcray_storage.protocol.limits import MIB
 from etcray_storage.protocol.types import MemberId
+from etcray_storage.query.execution.log_commands import command_rows
 from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.query.messages import (
     CANCELLED,
@@ -109,7 +111,7 @@ class LogFetch:
         first, last, size = wanted.first_index, wanted.last_index, 0
         term: int | None = None
         while first <= last:
-            piece = self._piece(wanted.member, first, last, with_payload)
+            piece, applied = self._piece(wanted, first, last, with_payload)
             is_compacted = piece.first_index > first
             is_replaced = piece.last_index < first or (bool(piece.rows) and piece.previous_term != term)
             if tables and (is_compacted or is_replaced):
@@ -117,24 +119,30 @@ class LogFetch:
                 continue
             first, last = max(first, piece.first_index), min(last, piece.last_index)
             if piece.rows:
-                tables.append(arrow_table([(*row, wanted.member) for row in piece.rows], LOG_ROWS_SCHEMA))
+                rows = [_log_row(row, applied.get(row[0]), wanted, with_payload) for row in piece.rows]
+                tables.append(arrow_table(rows, LOG_ROWS_SCHEMA))
                 first, term, size = piece.rows[-1][0] + 1, piece.rows[-1][1], size + tables[-1].nbytes
             if size > bytes_max:
+                function = "raft_commands" if wanted.with_commands else "raft_log"
+                other_way = "leave out the column payload, or " if with_payload else ""
                 raise LogFetchError(
                     TOO_MANY_ROWS,
-                    f"the query needs more than {LOG_QUERY_BYTES_MAX // MIB} MiB of log entries: leave out "
-                    f"the column payload, or give a range within {piece.first_index} to {piece.last_index}, "
-                    f"as in raft_log('{wanted.member}', {max(last - 9, piece.first_index)}, {last})",
+                    f"the query needs more than {LOG_QUERY_BYTES_MAX // MIB} MiB of log entries: "
+                    f"{other_way}give a range within {piece.first_index} to {piece.last_index}, "
+                    f"as in {function}('{wanted.member}', {max(last - 9, piece.first_index)}, {last})",
                 )
         return tables
 
-    def _piece(self, name: str, first: int, last: int, with_payload: bool) -> Piece:
+    def _piece(
+        self, wanted: LogRange, first: int, last: int, with_payload: bool
+    ) -> tuple[Piece, dict[int, AppliedEntry]]:
+        decodes = wanted.with_commands
         catch_up_by = time.monotonic() + CATCH_UP_SECONDS
         while True:
-            request = LogEntriesRequest(first, last, with_payload, self._revision)
-            piece = decode_reply(self._call(name, encode(request))).piece
-            if piece is not None:
-                return piece
+            request = LogEntriesRequest(first, last, with_payload or decodes, self._revision, decodes)
+            reply = decode_reply(self._call(wanted.member, encode(request)))
+            if reply.piece is not None:
+                return reply.piece, reply.applied
             time.sleep(RETRY_SECONDS)
             if time.monotonic() > catch_up_by:
                 self._revision = 0
@@ -151,3 +159,13 @@ class LogFetch:
             )
         except MemberUnreachableError as error:
             raise LogFetchError(UNAVAILABLE, f"cannot read the log of {name}: {error}") from error
+
+
+def _log_row(
+    row: EntryRow, applied: AppliedEntry | None, wanted: LogRange, with_payload: bool
+) -> tuple[object, ...]:
+    """A row of LOG_ROWS_SCHEMA. A payload that was fetched only to be decoded is left out."""
+    payload = row[-1]
+    leader, outcomes = (applied.leader, decode_outcomes(applied.outcomes)) if applied else ("", None)
+    decoded = command_rows(payload, outcomes) if payload and wanted.with_commands else []
+    return *row[:-1], payload if with_payload else None, wanted.member, leader or None, decoded

@@ -33,6 +33,7 @@ from etcray.member.maintenance.duties import LeaderDuties
 from etcray.member.maintenance.flusher import IDLE_CALLS_PER_SECOND, Flusher, Maintainer
 from etcray.member.maintenance.purge import needed_compaction
 from etcray.member.maintenance.reports import PeerReports, StateHashes
+from etcray.member.outcome_ring import OutcomeRing
 from etcray.member.recovery import RecoveredMember, enforce_minimum, founders_of, open_directory, recover
 from etcray.member.relay.relay import Relay
 from etcray.member.snapshots.backups import Backups
@@ -150,6 +151,7 @@ class OpenMember:
         self.hashes = StateHashes()
         self.hashes.applied(machine.applied_index, machine.state_hash)
         self.reports = PeerReports(self.hashes)
+        self.outcomes = OutcomeRing(machine)
         self.applier: Applier = Applier(
             machine,
             self._applied,
@@ -311,6 +313,7 @@ class OpenMember:
 
     def _applied(self, entry: Entry, machine: StateMachine) -> None:
         self.hashes.applied(entry.index, machine.state_hash)
+        self.outcomes.add(machine, self.driver.soft_state, self.storage.log.base_index)
         self.leases.applied(entry, machine)
         self._notes.compare(machine)
 
@@ -325,6 +328,7 @@ class OpenMember:
     def _adopt(self, machine: StateMachine) -> None:
         """Switch to the state machine of an installed snapshot. The caller holds `applier.state`."""
         self.applier.replace(machine)
+        self.outcomes = OutcomeRing(machine)
         self._notes.compare(machine)
         self.hashes.applied(machine.applied_index, machine.state_hash)
         for member in machine.removed_ids:
@@ -453,12 +457,13 @@ class OpenMember:
         return DefragmentReply(outcome, self.member, term, revision, lack_of_room)
 
     def log_entries(self, encoded_request: bytes) -> LogEntriesReply:
-        """Return a piece of this member's log, for `raft_log()` in the history."""
+        """Return a piece of this member's log, for `raft_log()` and `raft_commands()` in the history."""
         request = msgspec.msgpack.decode(encoded_request, type=LogEntriesRequest)
-        if self.applier.machine.revision < request.revision:
+        if self.outcomes.revision < request.revision:
             return LogEntriesReply(None)
         first, last = request.first_index, request.last_index
-        return LogEntriesReply(read_piece(self.storage.log, first, last, with_payload=request.with_payload))
+        piece = read_piece(self.storage.log, first, last, with_payload=request.with_payload)
+        return LogEntriesReply(piece, self.outcomes.of(piece.rows) if request.with_outcomes else {})
 
     def raft_events(self, _empty: bytes) -> RaftEventsReply:
         self.directory.check_owned()

@@ -36,6 +36,7 @@ not deduplicated, because they are idempotent.
 The machine writes nothing: `take_flush` returns the changes and `restore` loads them. It asks its reader for
 values that are not cached, and `needs` lets a member read those ahead. `state_hash` is a rolling hash of all
 that was applied, which members compare to detect divergence. `find_difference` compares memory with rows.
+`outcomes` say which command of the last entry made which revision.
 
 A membership change is an entry of its own kind with one change, and takes effect when it is applied. Rules
 that follow from the member list are checked here; the leader checks the others before it proposes.

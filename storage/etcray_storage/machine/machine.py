@@ -37,6 +37,7 @@ from etcray_storage.machine.handlers import Handlers
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.members import ListedMember, Members
 from etcray_storage.machine.needs import KeyRange, needed_ranges
+from etcray_storage.machine.outcomes import Outcomes, encode_outcomes
 from etcray_storage.machine.quotas import PrefixUse, Quotas
 from etcray_storage.machine.sessions import Sessions, refusal
 from etcray_storage.machine.source import Source
@@ -91,6 +92,9 @@ class StateMachine:
         self.applied_term = Term(0)
         self.changes: Changes = NO_CHANGES
         """What the last applied entry changed."""
+        self.outcomes = b""
+        """The encoded `Outcomes` of that entry."""
+        self._retries: list[int] = []
         self._flushed_index = Index(0)
         self._store = Store(reader, cache_bytes)
         self._clock = Clock()
@@ -272,11 +276,14 @@ class StateMachine:
         self._store.inline_bytes = 0 if self._answers_by_reference() else WHOLE
         self._handlers.budget.begin(self._has_budget())
         answers: list[BatchAnswer] = []
+        revision_before, self._retries = self.revision, []
         if entry.data:
             payload = decode_payload(entry.data)
             self._clock.advance(payload.time_ms, self._version.value)
             answers = [self._apply_batch(data, place) for place, data in enumerate(payload.batches)]
         self.changes = self._store.end_entry()
+        revisions, errors = [one.revisions for one in answers], [one.errors for one in answers]
+        self.outcomes = encode_outcomes(Outcomes(revision_before, revisions, errors, self._retries))
         self._state_hash.advance(
             entry,
             self._clock.time_ms,
@@ -303,6 +310,7 @@ class StateMachine:
         if verdict is False:
             return refusal(batch.session, batch.sequence, len(batch.requests), self.revision)
         if verdict is not True:
+            self._retries.append(place)
             return verdict
         answer = self._apply_commands(batch)
         self._sessions.remember(sessions.bounded(answer) if self._has_budget() else answer)

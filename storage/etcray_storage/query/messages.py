@@ -74,6 +74,8 @@ class LogRange(msgspec.Struct, frozen=True):
     member: str
     first_index: int
     last_index: int
+    with_commands: bool = False
+    """The entries are to be decoded, for `raft_commands`."""
 
 
 class QueryAnswer(msgspec.Struct, frozen=True):

@@ -37,7 +37,7 @@ regexp_matches contains starts_with length row_number lag"""
 
 TABLES: Final = """
 history history_with_previous kv kv_at( kv_as_of( changes( history_of( prefixes( leases members
-compactions gaps requests raft_events raft_log("""
+compactions gaps requests raft_events raft_log( raft_commands("""
 
 
 class _Settings:

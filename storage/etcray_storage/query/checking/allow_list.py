@@ -55,8 +55,8 @@ class Allowed(NamedTuple):
     """Whether the statement is SHOW TABLES."""
     texts: frozenset[str] = frozenset()
     """The statement's string literals."""
-    log_calls: tuple[list[dict[str, Any]], ...] = ()
-    """The arguments of each call of raft_log, as they are in the tree."""
+    log_calls: tuple[tuple[str, list[dict[str, Any]]], ...] = ()
+    """The name of each call of raft_log or raft_commands, and its arguments as they are in the tree."""
 
 
 def check(tree: str, catalog: Set[str] = frozenset()) -> Allowed:
@@ -84,7 +84,7 @@ class _Walk:
         self._catalog = catalog
         self._names: set[str] = set()
         self._texts: set[str] = set()
-        self._log_calls: list[list[dict[str, Any]]] = []
+        self._log_calls: list[tuple[str, list[dict[str, Any]]]] = []
         self._stack: list[tuple[Any, frozenset[str]]] = []
         """The nodes still to check, each with the names of the common table expressions in its scope."""
 
@@ -171,8 +171,8 @@ class _Walk:
                 f"the table function {name} is not allowed: use one of {', '.join(sorted(TABLE_FUNCTIONS))}"
             )
         self._names.add(name)
-        if name == "raft_log":
-            self._log_calls.append(function["arguments"])
+        if name in ("raft_log", "raft_commands"):
+            self._log_calls.append((name, function["arguments"]))
         for part in (function, node):
             self._stack += [(value, scope) for key, value in part.items() if key != "function"]
 

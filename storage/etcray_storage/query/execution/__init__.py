@@ -11,4 +11,5 @@
     readable        hides the rows that the user may not read
     large_values    reads the values that are too large for DuckDB's joins
     raft_log        finds the entries of the members' logs that `raft_log()` needs
+    log_commands    decodes those entries for `raft_commands()`
 """

@@ -15,7 +15,7 @@ from etcray_storage.lineage import UnknownTime
 from etcray_storage.query.checking.preparing import Prepared
 from etcray_storage.query.execution import wording
 from etcray_storage.query.execution.narrowing import Narrowed
-from etcray_storage.query.execution.raft_log import macro
+from etcray_storage.query.execution.raft_log import macros
 from etcray_storage.query.messages import Query, Run
 from etcray_storage.query.syntax.key_ranges import ALL_KEYS, intersection, key_ranges
 from etcray_storage.query.views.schema import LAST_TIME_MS, OF_REVISIONS, OF_STATES, OF_TIMES, Deletions
@@ -82,8 +82,7 @@ def scope_of(
 ) -> Scope:
     definitions = [erasures.view(run.erasures)] if "erasures" in prepared.tables else []
     definitions += prepared.definitions
-    if prepared.allowed.log_calls:
-        definitions.append(macro(run.has_payloads))
+    definitions += macros({name for name, _ in prepared.allowed.log_calls}, run.has_payloads)
     if narrowed is None:
         return Scope(run, relations, definitions)
     if narrowed.pairs is not None:

@@ -25,7 +25,7 @@ from etcray_storage.query.execution.completeness import Completeness
 from etcray_storage.query.execution.constants import Constants
 from etcray_storage.query.execution.gathering import Gatherer, local_times
 from etcray_storage.query.execution.instances import ROWS_PER_BATCH, Instances
-from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
+from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macros, ranges_of
 from etcray_storage.query.messages import (
     REFUSED,
     TOO_MANY_ROWS,
@@ -204,7 +204,7 @@ class Sandbox:
         """See `Describe`. Empty if there is no such table, which the statement then reports."""
         source = name if arguments is None else f"{name}({', '.join(['NULL'] * arguments)})"
         if source not in self._described:
-            more = {"erasures": [erasures.view(())], "raft_log": [macro(True)]}.get(name, [])
+            more = [erasures.view(())] if name == "erasures" else macros({name}, True)
             given = {"log_rows": LOG_ROWS_SCHEMA.empty_table(), **relations}
             with closing(instances.planner(run, given, {name}, more)) as engine:
                 try:

@@ -81,6 +81,9 @@ TABLE_FUNCTIONS: Final = {
     "json_changes(old_json, new_json)": "the paths at which two JSON documents differ, with both values",
     "history_of(key)": "every revision of one key, given as text or blob",
     "prefixes(depth)": "keys, bytes and writes per prefix, to a depth of '/'-separated parts",
+    "raft_commands(member, first_index, last_index)": (
+        "the commands in a member's Raft log, with their revisions; requires the role root"
+    ),
     "raft_log(member, first_index, last_index)": (
         "a member's Raft log; the indexes are optional; requires the role root"
     ),
@@ -99,7 +102,7 @@ NAMES: Final = frozenset({*TABLES, *(name.partition("(")[0] for name in TABLE_FU
 CORRELATED_CHANGES: Final = "store.correlated_changes"
 """Among the names for `statements`, this asks for the form of `changes` that suits a correlated subquery."""
 
-ROOT_ONLY: Final = frozenset({"requests", "raft_log"})
+ROOT_ONLY: Final = frozenset({"requests", "raft_commands", "raft_log"})
 NOT_EXPORTED: Final = frozenset({"change_log", "raft_events"})
 """An export lacks `change_log`, which compares values in Python, and `raft_events`, which members keep."""
 
