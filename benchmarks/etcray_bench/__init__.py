@@ -5,6 +5,7 @@
     etcray experiment run clients --quick               # run one
     etcray experiment sweep members=1,3 clients=1,64    # vary any options
     etcray experiment versus-etcd                       # compare a real etcd with etcray
+    etcray experiment simulate members=3,25             # Raft alone, in virtual time
     etcray experiment report etcray-results.duckdb      # an HTML page with plots
     etcray experiment compare before.duckdb after.duckdb
 
@@ -33,9 +34,11 @@ Each of these imports only from those below it:
     lab            the public API for your own experiments
     prediction     throughput, latency and bottleneck of clusters that were not measured
     report         pages and comparisons, made from a results file alone
+    simulation     the Raft core in virtual time, with checks of its safety
     catalog        the built-in experiments
     experiments    the framework: variables, faults, and how a parameter sweep runs
     systems        etcray and etcd clusters for experiments, behind one interface
+    meters         counts of a member's messages, calls and syncs; lag; the trace of messages
     injection      hung disks, stuck threads and partitions for unmodified processes
     network        an emulated network between the actors: delay, jitter, loss, bandwidth, partitions
     load           the load generator

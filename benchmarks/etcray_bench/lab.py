@@ -57,6 +57,7 @@ def run(
     repetitions: int | None = None,
     seconds: float | None = None,
     warmup_seconds: float | None = None,
+    trace_seconds: float = 0.0,
     etcd: str = "system",
     data_dir: str | PathLike[str] | None = None,
 ) -> Any:
@@ -73,6 +74,7 @@ def run(
         repetitions=repetitions,
         seconds=seconds,
         warmup_seconds=warmup_seconds,
+        trace_seconds=trace_seconds,
         etcd=etcd,
         data_dir=None if data_dir is None else Path(data_dir),
         address=address or "",

@@ -14,6 +14,7 @@ from etcray_bench.catalog import sick_faults
 from etcray_bench.catalog.sick_rows import ALL, FAULTS, WHO, is_row, why_not
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
+from etcray_bench.experiments.recording import Recording
 from etcray_bench.load import Load
 from etcray_bench.load.availability import (
     KINDS,
@@ -106,12 +107,14 @@ class Matrix(Experiment):
             with probing(list(probers.values())):
                 sickness = sick_faults.plan(system, who, fault)
                 well = [probers[endpoint] for endpoint in sickness.well]
+                recording = Recording(system, settings.seconds, settings.trace_seconds, fault_at=0.0)
                 term, before, begun = client.status().raft_term, system.readings(load), perf_counter()
+                recording.begin()
                 tell("the fault is active")
                 system.is_spent = True
                 services = [[one.served[kind]] for one in well for kind in KINDS]
                 events, pauses = _suffer(
-                    system, sickness, point, settings.seconds, lambda: await_pauses(services, begun)
+                    system, sickness, point, begun, settings.seconds, lambda: await_pauses(services, begun)
                 )
                 after = system.readings(load)
                 tell("waiting for the cluster to recover")
@@ -119,18 +122,20 @@ class Matrix(Experiment):
                 later = await_pauses(services, begun)  # the sick process may disturb the others on its return
                 pauses = [new if old.has_ended else old for old, new in zip(pauses, later, strict=True)]
                 ended = perf_counter()
+                recording.end()
                 with system.client(endpoints=sickness.well) as asked:  # a sick member of etcd may be behind
                     alive, elections = set(asked.leases()), asked.status().raft_term - term
             figures = _worst(pauses)
             figures["lost_leases"] = sum(lease not in alive for one in sickness.well for lease in leases[one])
             figures["elections"] = elections
-        return Sample(
+        sample = Sample(
             system=system.name,
             started_at=started_at,
             seconds=ended - begun,
             events=tuple(events),
             figures=figures | machines.conditions(before, after),
         )
+        return recording.added_to(sample, begun)
 
 
 def _worst(pauses: Sequence[Pause]) -> dict[str, float]:
@@ -147,11 +152,12 @@ def _suffer(
     system: System,
     sickness: sick_faults.Sickness,
     point: PointValues,
+    started: float,
     seconds: float,
     await_service: Callable[[], list[Pause]],
 ) -> tuple[list[Event], list[Pause]]:
-    """Keep the fault for `seconds` from its first effect, and then during `await_service`. Raises
-    LaboratoryError if it has no effect."""
+    """Keep the fault for `seconds` from its first effect, and then during `await_service`. The events' times
+    count from `started`. Raises LaboratoryError if the fault has no effect."""
     who, fault = str(point["who"]), str(point["fault"])
     for victim in sickness.victims:
         failures.expect("died", process=victim.process)  # the supervisor may restart it
@@ -170,12 +176,13 @@ def _suffer(
                 is_named = any(name in f"{one.subject} {one.message}" for name in names)
                 if one.needs_person or (one.subject and is_named):
                     text = f"{one.name} of another" if one.subject and not is_named else one.name
-                    shown.setdefault(text, perf_counter() - begun)
+                    shown.setdefault(text, perf_counter() - started)
         pauses = await_service()
+    members = tuple(one.name for one in sickness.victims if one.role in ("leader", "follower", "replica"))
     events = [
-        Event(at_seconds=0.0, name=fault, detail=names[0]),
+        Event(at_seconds=begun - started, name=fault, detail=names[0], members=members),
         *(Event(at_seconds=at, name=STATUS, detail=name) for name, at in shown.items()),
-        Event(at_seconds=perf_counter() - begun, name=HEALED),
+        Event(at_seconds=perf_counter() - started, name=HEALED, members=members),
     ]
     return events, pauses
 

@@ -14,7 +14,18 @@ from etcray_bench.experiments.shipping import pickled
 from etcray_bench.load import Load, own
 from etcray_bench.results.records import Value
 from etcray_bench.systems import throttling
-from etcray_bench.systems.spec import ETCD
+from etcray_bench.systems.spec import ETCD, ETCRAY
+
+
+def split_setting(text: str) -> tuple[str, list[str]]:
+    """The name and the values of a setting such as `members=1,3`. Raises LaboratoryError."""
+    name, mark, values = text.partition("=")
+    if not mark:
+        raise LaboratoryError(f"{text}: expected VARIABLE=VALUE,...")
+    words = [word.strip() for word in values.split(",") if word.strip()]
+    if not words:
+        raise LaboratoryError(f"{text}: there is no value")
+    return name, words
 
 
 def parse_settings(experiment: Experiment, texts: Iterable[str]) -> dict[str, tuple[Value, ...]]:
@@ -22,14 +33,9 @@ def parse_settings(experiment: Experiment, texts: Iterable[str]) -> dict[str, tu
     chosen: dict[str, tuple[Value, ...]] = {}
     declared = {variable.name: variable for variable in experiment.variables}
     for text in texts:
-        name, mark, values = text.partition("=")
-        if not mark:
-            raise LaboratoryError(f"{text}: expected VARIABLE=VALUE,...")
+        name, words = split_setting(text)
         name = name if name in declared else name.replace("-", "_")
         check_names(experiment, [name])
-        words = [word.strip() for word in values.split(",") if word.strip()]
-        if not words:
-            raise LaboratoryError(f"{text}: there is no value")
         option = experiment.option_of(name)
         chosen[name] = tuple(
             table.parse(option, word) if option else declared[name].parse(word) for word in words
@@ -134,6 +140,16 @@ def _check_point(experiment: Experiment, point: PointValues, settings: Settings)
         readable = {variable.name for variable in experiment.variables} | {"workload", *own.OPTIONS}
         for name in table.of_kind(point, table.LOAD).keys() - readable:
             raise LaboratoryError(f"{name} applies to built-in workloads only")
+
+
+def check_trace(experiment: Experiment, points: Sequence[PointValues], settings: Settings) -> None:
+    """Raises LaboratoryError if a trace is asked for, and no point can have one."""
+    if not settings.trace_seconds:
+        return
+    has_load = experiment.workload is not None or type(experiment).measure is not Experiment.measure
+    started = {experiment.spec(point).system for point in points} - settings.given.keys()
+    if experiment.measures_alone or not has_load or ETCRAY not in started:
+        raise LaboratoryError("a trace needs a load on an etcray cluster that the experiment starts")
 
 
 def notes(experiment: Experiment, points: Sequence[PointValues], settings: Settings) -> Iterator[str]:

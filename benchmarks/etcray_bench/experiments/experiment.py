@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments import variables as table
 from etcray_bench.experiments.measuring import measure_load
+from etcray_bench.experiments.recording import Recording
 from etcray_bench.experiments.schedule import Fault, Schedule
 from etcray_bench.experiments.shipping import pickled
 from etcray_bench.experiments.trial import Reporter as Reporter
@@ -83,7 +84,20 @@ def shown(value: Value) -> str:
     return value if isinstance(value, str) else f"{value:,}".removesuffix(".0")
 
 
-KINDS: Final = ("scaling", "bars", "heatmap", "tradeoff", "percentiles", "timeline", "distribution", "ratios")
+KINDS: Final = (
+    "scaling",
+    "bars",
+    "heatmap",
+    "tradeoff",
+    "percentiles",
+    "timeline",
+    "distribution",
+    "ratios",
+    "costs",
+    "lag",
+    "roles",
+    "messages",
+)
 X_LABELS: Final = {"rate": "offered requests per second", "election_timeout": "election timeout, ms"}
 LABELS: Final = {"latency_ms_p50": "p50, ms", "latency_ms_p99": "p99, ms"}
 
@@ -350,15 +364,15 @@ class Experiment:
     def _load(self, trial: Trial, point: PointValues) -> Sample:
         system, function, network = trial.system, self.function_at(point), self.network_at(point)
         faults, partitions = self.faults_at(point), network.events() if network is not None else ()
-        waiting = list(partitions)
+        waiting = [network] if network is not None and partitions else []
+        starts = [*(one.times(trial.seconds)[0] for one in faults), *(one.at_seconds for one in partitions)]
+        recording = Recording(system, trial.seconds, trial.settings.trace_seconds, min(starts, default=None))
 
         def on_edge() -> None:
             if waiting:
-                system.begin_schedule()
-                schedule.events += [
-                    replace(one, at_seconds=perf_counter() + one.at_seconds) for one in waiting
-                ]
-                waiting.clear()
+                begun, sites = system.begin_schedule()
+                events = waiting.pop().events(sites)
+                schedule.events += [replace(one, at_seconds=begun + one.at_seconds) for one in events]
             for call in (*trial.at_edges, schedule.edge):
                 call()
 
@@ -376,7 +390,7 @@ class Experiment:
                 on_edge=on_edge,
                 own=None if function is None else (pickled(function), dict(trial.point)),
                 events=schedule.events,
-                has_faults=bool(faults or partitions),
+                recording=recording,
                 limits=lambda: throttling.limited(system.processes(), self.options_at(point)),
             )
         if faults or partitions:

@@ -17,6 +17,7 @@ from urllib.parse import unquote
 
 from etcray.client import EtcrayError
 from etcray.client.core import calls
+from etcray_bench.experiments.recording import Recording
 from etcray_bench.experiments.variables import load_conditions
 from etcray_bench.load import (
     Checked,
@@ -55,11 +56,11 @@ def measure_load(
     *,
     seconds: float,
     warmup_seconds: float,
+    recording: Recording,
     report: Callable[[str], None] = lambda doing: None,
     on_edge: Callable[[], None] = lambda: None,
     own: tuple[bytes, Mapping[str, Any]] | None = None,
     events: Sequence[Event] = (),
-    has_faults: bool = False,
     limits: Callable[[], AbstractContextManager[object]] = nullcontext,
 ) -> Sample:
     """Run a load and verify it. Raises LoadError.
@@ -70,15 +71,18 @@ def measure_load(
     load = Load(
         endpoints=system.endpoints, **{"seconds": seconds, "warmup_seconds": warmup_seconds, **fields}
     )
+    has_faults = recording.has_faults
     system.refresh_roles()
     usages: list[Mapping[str, RoleUse]] = []
     readings: list[list[machines.Reading]] = []
 
     def at_edge() -> None:
+        """No fault is active at `raft.edge`. The meters are read as near to the measured time as can be."""
+        if usages:
+            recording.end()
         usages.append(system.usage())
         readings.append(system.readings(load))
-        steps = (raft.edge, on_edge)
-        for step in steps if len(usages) == 1 else reversed(steps):  # no fault is active at raft.edge
+        for step in (raft.edge, recording.begin, on_edge) if len(usages) == 1 else (on_edge, raft.edge):
             step()
 
     def on_progress(progress: Progress) -> None:
@@ -114,7 +118,7 @@ def measure_load(
     conditions = {name: value for name, value in load_conditions(load).items() if not own or name in OPTIONS}
     # Without a fault there are no probes, because their writes would change what is measured.
     pause = {PAUSE: result.longest_pause_ms} if load.tolerate_failures and not has_faults else {}
-    return replace(
+    sample = replace(
         sample_of(system.name, result),
         roles=used_between(usages),
         log_entries=raft.indexes[-1] - raft.indexes[0],
@@ -122,6 +126,7 @@ def measure_load(
         figures={**_figures_of(result, parts), **pause, **machines.conditions(*readings)},
         conditions={**conditions, "processes": len(parts), **system.hardware()},
     )
+    return recording.added_to(sample, result.started_monotonic)
 
 
 def phase_text(progress: Progress) -> str:

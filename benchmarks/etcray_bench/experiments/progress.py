@@ -12,7 +12,7 @@ from rich.progress import Progress as Bar
 
 from etcray_bench.experiments.experiment import PointValues, shown
 from etcray_bench.load import flow
-from etcray_bench.results.records import AT_LEAST, PAUSE, Point, Sample
+from etcray_bench.results.records import COSTS, AT_LEAST, PAUSE, Point, Sample
 from etcray_bench.systems.machines import PREFIX
 
 LINE_SECONDS: Final = 20.0
@@ -83,12 +83,14 @@ def describe(sample: Sample) -> str:
     if sample.requests:
         parts.append(f"{sample.requests_per_second:,.0f}/s")
     parts += [
-        f"{share} {sample.latency_ms[share]:.2f} ms" for share in ("p50", "p99") if share in sample.latency_ms
+        f"{share} {sample.latency_ms[share]:.2f} ms"
+        for share in ("p50", "p99")
+        if sample.percentile_ms(share) is not None
     ]
     parts += [
         _figure(name, value)
         for name, value in sample.figures.items()
-        if not name.startswith((PREFIX, flow.PREFIX))
+        if not name.startswith((PREFIX, flow.PREFIX)) and name not in COSTS
     ]
     if limit := flow.limit_in(sample.figures):
         parts.append(f"SATURATED ({limit})")

@@ -42,6 +42,7 @@ class Request:
     repetitions: int | None = None
     seconds: float | None = None
     warmup_seconds: float | None = None
+    trace_seconds: float = 0.0
     etcd: str = "system"
     data_dir: Path | None = None
     address: str = ""
@@ -54,7 +55,15 @@ class Request:
     def command(self) -> str:
         """It leaves out `results` and `fresh`, which do not affect what is measured."""
         words = ["etcray", "experiment", *self.words, *["--quick"] * self.quick]
-        for name in ("repetitions", "seconds", "warmup_seconds", "etcd", "data_dir", "address"):
+        for name in (
+            "repetitions",
+            "seconds",
+            "warmup_seconds",
+            "trace_seconds",
+            "etcd",
+            "data_dir",
+            "address",
+        ):
             if (value := getattr(self, name)) != getattr(Request(results=self.results), name):
                 words += [f"--{name.replace('_', '-')}", str(value)]
         for system, endpoints in self.given.items():
@@ -70,6 +79,7 @@ def run_experiment(experiment: Experiment, chosen: Mapping[str, Sequence[Value]]
     points = experiment.points(chosen, quick=request.quick)
     settings = _settings_of(experiment, request)
     checking.check(experiment, points, settings)
+    checking.check_trace(experiment, points, settings)
     experiment.check_installed(points)
     plan = replace(_plan_of(experiment, points, settings, request.etcd), command=request.command)
     etcd = _find_etcd(plan.etcd) if plan.etcd else None
@@ -120,6 +130,7 @@ def _settings_of(experiment: Experiment, request: Request) -> Settings:
         quick=quick,
         address=request.address,
         given=request.given,
+        trace_seconds=float(request.trace_seconds),
     )
     if not isinstance(settings.repetitions, int) or not 1 <= settings.repetitions <= REPETITIONS_MAX:
         raise LaboratoryError(
@@ -127,6 +138,8 @@ def _settings_of(experiment: Experiment, request: Request) -> Settings:
         )
     if not (SECONDS_MIN <= settings.seconds < float("inf") and 0 <= settings.warmup_seconds < float("inf")):
         raise LaboratoryError(f"seconds must be at least {SECONDS_MIN}, and warmup_seconds at least 0")
+    if not 0 <= settings.trace_seconds < float("inf"):
+        raise LaboratoryError(f"trace_seconds must be 0 or a positive number, not {settings.trace_seconds}")
     return settings
 
 
@@ -143,6 +156,7 @@ def _plan_of(experiment: Experiment, points: Sequence[PointValues], settings: Se
         repetitions=settings.repetitions,
         seconds=settings.seconds,
         warmup_seconds=settings.warmup_seconds,
+        trace_seconds=settings.trace_seconds,
         quick=settings.quick,
         address=settings.address,
         etcd=etcd if needs_etcd and ETCD not in settings.given else "",

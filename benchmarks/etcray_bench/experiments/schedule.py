@@ -166,6 +166,7 @@ class Schedule:
     def _act(self, fault: Fault, *, is_start: bool) -> bool:
         """Returns whether it succeeded. A failure cancels the schedule."""
         at, action = time.perf_counter(), fault.start if is_start else fault.stop
+        earlier = len(self._trial.system.hits)
         try:
             if action is not None:
                 action(self._trial)
@@ -174,8 +175,14 @@ class Schedule:
             self._cancelled.set()
             return False
         if is_start or fault.until is not None:
+            hits = self._trial.system.hits[earlier:]
             self.events.append(
-                Event(at_seconds=at, name=fault.name if is_start else HEALED, detail=fault.detail)
+                Event(
+                    at_seconds=hits[0].at if hits else at,
+                    name=fault.name if is_start else HEALED,
+                    detail=fault.detail,
+                    members=tuple(dict.fromkeys(hit.member for hit in hits)),
+                )
             )
         return True
 

@@ -33,6 +33,8 @@ class Settings:
     """The program to compare with."""
     directory: Path = field(default_factory=Path)
     """Each cluster gets a directory in it."""
+    trace_seconds: float = 0.0
+    """How long each repetition traces Raft's messages."""
 
 
 @dataclass

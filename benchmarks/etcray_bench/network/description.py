@@ -143,13 +143,14 @@ class Network(msgspec.Struct, frozen=True, kw_only=True):
             raise LaboratoryError(f"the leader cannot be at {site}: no voting member is there")
         return site
 
-    def events(self) -> tuple[Event, ...]:
-        """The schedule, for a timeline."""
+    def events(self, sites: Mapping[str, str] | None = None) -> tuple[Event, ...]:
+        """The schedule, for a timeline. `sites` has each member's site, by its name."""
         events = []
         for cut in self.partitions:
             detail = ", ".join(cut.inside)
-            events.append(Event(at_seconds=cut.at, name="partition", detail=detail))
-            events.append(Event(at_seconds=cut.at + cut.seconds, name="healed", detail=detail))
+            members = tuple(name for name, site in (sites or {}).items() if site in cut.inside)
+            for at, name in ((cut.at, "partition"), (cut.at + cut.seconds, "healed")):
+                events.append(Event(at_seconds=at, name=name, detail=detail, members=members))
         return tuple(sorted(events, key=lambda event: event.at_seconds))
 
     def encode(self) -> str:

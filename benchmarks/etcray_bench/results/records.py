@@ -61,14 +61,20 @@ HEALED: Final = "healed"
 """The end of a fault. Events of any other name are faults."""
 
 
+REQUESTS_MIN: Final = {"p50": 2, "p90": 10, "p99": 100, "p999": 1_000}
+"""With fewer requests, none is slower than the percentile, which is then only the maximum."""
+
 SIMULATED: Final = "simulated"
 """The `system` of a sample that was simulated."""
+VIOLATION: Final = "violation"
+"""The name of the event that ends a seed which broke a rule of Raft. Its detail is the rule."""
 
 MESSAGES_PER_REQUEST: Final = "raft_messages_per_request"
 RAY_CALLS_PER_REQUEST: Final = "ray_calls_per_request"
 BYTES_PER_REQUEST: Final = "bytes_per_request"
 SYNCS_PER_REQUEST: Final = "syncs_per_request"
-"""This and the three above are names of figures."""
+COSTS: Final = (MESSAGES_PER_REQUEST, RAY_CALLS_PER_REQUEST, BYTES_PER_REQUEST, SYNCS_PER_REQUEST)
+"""These are names of figures."""
 
 
 @loads_older_pickles()
@@ -154,6 +160,10 @@ class Sample:
     raft_events: tuple[MemberEvent, ...] = ()
     messages: tuple[TracedMessage, ...] = ()
     lag: tuple[Lag, ...] = ()
+
+    def percentile_ms(self, share: str) -> float | None:
+        """An entry of `latency_ms`; None if there is none, or the sample has too few requests for it."""
+        return self.latency_ms.get(share) if self.requests >= REQUESTS_MIN.get(share, 0) else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -29,8 +29,8 @@ has a random name and free ports, so several users can experiment in one Ray at 
 Faults
 ------
 Any process can be killed or paused. In a cluster with `can_be_slowed`, disks and the network can be slowed at
-run time; its actors (`slowed`) are the product's with a wrapper. Other clusters run unmodified. A cluster
-with `is_intercepted` can have the faults of `etcray_bench.injection`.
+run time; its actors (`slowed`) are the product's with a wrapper. The members of every cluster have
+`etcray_bench.meters`. A cluster with `is_intercepted` can have the faults of `etcray_bench.injection`.
 
     spec        the cluster's parameters
     system      the common interface; etcd_system, etcray_system and given_system implement it

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import shutil
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -44,6 +44,9 @@ class Observer:
 
     def read(self, workers: Sequence[int], others: Sequence[int]) -> Reading:
         return read_machine([*workers, *others, *self._ray], len(workers))
+
+    def run(self, call: Callable[[], object]) -> object:
+        return call()
 
     def signal(self, process_id: int, which: int) -> None:
         send_signal(process_id, which)

@@ -14,16 +14,18 @@ from typing import Any, Final
 import msgspec
 
 from etcray.protocol.conditions import Condition, Severity
+from etcray.protocol.raft_events import EventRow
 from etcray_bench import failures
 from etcray_bench.injection.interceptor import command_prefix
 from etcray_bench.load import Load, LoadError, Part, Progress
 from etcray_bench.load.processes import Job, OnEdge, OnProgress
+from etcray_bench.meters.files import Records
 from etcray_bench.network import Network
 from etcray_bench.results.records import RoleUse, Value
 from etcray_bench.systems.hosted import HostedProcess, packed, unpacked
 from etcray_bench.systems.machines import Reading, read_machine
 from etcray_bench.systems.spec import SystemSpec
-from etcray_bench.systems.system import WORKING_ROLES, Actor, Process, System, SystemFailedError
+from etcray_bench.systems.system import WORKING_ROLES, Actor, Hit, Process, System, SystemFailedError
 
 START_SECONDS_MAX: Final = 180.0
 """This limits the wait for what a launch does not wait for: the history, and members beyond a quorum."""
@@ -31,6 +33,31 @@ STOP_SECONDS_MAX: Final = 180.0
 """This is longer than `Cluster.stop` can take, because killing the host would leave its actors in a joined
 Ray."""
 PROGRESS_SECONDS: Final = 1.0
+
+
+class _HostedMeters:
+    """See `system.Meters`."""
+
+    def __init__(self, host: HostedProcess) -> None:
+        self._host = host
+
+    def open_window(self, lag_seconds: float, trace_from: float, trace_until: float) -> list[int]:
+        return self._totals("open_window", lag_seconds, trace_from, trace_until)
+
+    def close_window(self) -> list[int]:
+        return self._totals("close_window")
+
+    def read_records(self) -> list[Records]:
+        return [records for node in self._ask("read_records") for records in node]
+
+    def raft_events(self) -> list[EventRow]:
+        return list(unpacked(self._host.ask("raft_events")["rows"]))
+
+    def _totals(self, function: str, *arguments: float) -> list[int]:
+        return [sum(counts) for counts in zip(*self._ask(function, *arguments), strict=True)]
+
+    def _ask(self, function: str, *arguments: float) -> Any:
+        return unpacked(self._host.ask("meters", function=function, arguments=arguments)["nodes"])
 
 
 class EtcraySystem(System):
@@ -45,6 +72,8 @@ class EtcraySystem(System):
         self._status: dict[str, Any] = {}
         self._killed: set[Process] = set()
         """Killed processes. The status lists them until the supervisor has noticed."""
+        self._members: dict[Process, str] = {}
+        """The name of each member's process that `status` has seen."""
         self._generators: list[str] = []
         """The names of the nodes that ran the last load."""
         directory.mkdir(parents=True, exist_ok=True)
@@ -61,6 +90,7 @@ class EtcraySystem(System):
         self._host = HostedProcess(
             "etcray_bench.systems.host", arguments, self.environment, directory / "host.log", prefix=prefix
         )
+        self.meters = _HostedMeters(self._host)
         try:
             started = self._host.read_response()
             self.endpoints = tuple(started["endpoints"])
@@ -83,6 +113,9 @@ class EtcraySystem(System):
     def status(self) -> dict[str, Any]:
         """The result is what `etcray status --json` prints."""
         found: dict[str, Any] = self.ask("status")["status"]
+        self._members |= {
+            Process(one["process_id"], one["ray_node"]): one["name"] for one in found["members"]
+        }
         return found
 
     # --- observing --------------------------------------------------------------------------------
@@ -159,6 +192,8 @@ class EtcraySystem(System):
         if which == Signals.SIGKILL:
             self._killed.add(process)
             failures.expect("died", process=process.id)
+        if process in self._members:
+            self.hits.append(Hit(time.perf_counter(), self._members[process]))
         self.ask("signal", process=process, which=which)
 
     def collect_failures(self) -> None:
@@ -181,13 +216,15 @@ class EtcraySystem(System):
         )
 
     def slow(self, role: str, *, disk_ms: float, peer_ms: float) -> None:
-        self.ask("slow", role=role, disk_ms=disk_ms, peer_ms=peer_ms)
+        at = time.perf_counter()
+        self.hits.append(Hit(at, self.ask("slow", role=role, disk_ms=disk_ms, peer_ms=peer_ms)["member"]))
 
     def set_network(self, network: Network | None) -> None:
         self.ask("network", network="" if network is None else network.encode())
 
-    def begin_schedule(self) -> None:
-        self.ask("begin_schedule")
+    def begin_schedule(self) -> tuple[float, Mapping[str, str]]:
+        found = self.ask("begin_schedule")
+        return time.perf_counter() - (time.time() - found["began"]), found["sites"]
 
     def counts(self) -> dict[str, float]:
         return self.ask("counts")

@@ -20,6 +20,8 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, replace
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import msgspec
@@ -33,8 +35,10 @@ from etcray.launching.launch import FACTORIES, Factories
 from etcray.protocol.spec import GatewaySpec
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import ray_connection, ray_runtime
-from etcray.runtime.log_readers import ClusterLogs
+from etcray.runtime.log_readers import ClusterLogs, raft_events_of
 from etcray.supervisor.placement.matching import ANY, pin_of, suited
+from etcray_bench.meters import files
+from etcray_bench.meters.member import MeteredMemberActor
 from etcray_bench.systems import actors, agents
 from etcray_bench.systems.hosted import answer_lines, own_stdout, packed, send_error, send_response
 from etcray_bench.systems.spec import SystemSpec
@@ -65,6 +69,9 @@ class Host:
         self._paused: set[Process] = set()
         self._control: Control | None = None
         self._events: ClusterLogs | None = None
+        self._directory = str(Path(cluster.status().members[0].data_directory).parent)
+        self._metered: set[str] = set()
+        """The nodes that have had a member."""
 
     def answer(self, command: Mapping[str, Any]) -> dict[str, Any]:
         arguments = {name: value for name, value in command.items() if name != "do"}
@@ -88,6 +95,17 @@ class Host:
         if self._events is None:
             self._events = ClusterLogs(self._cluster.status(), self._cluster.look)
         return {"lines": self._events()}
+
+    def do_raft_events(self) -> dict[str, Any]:
+        return {"rows": packed(raft_events_of(self._cluster.status()))}
+
+    def do_meters(self, function: str, arguments: Sequence[float]) -> dict[str, Any]:
+        """Call a function of `meters.files` on each node of the members."""
+        call = partial(getattr(files, function), self._directory, *arguments)
+        if not self._is_joined:
+            return {"nodes": packed([call()])}
+        self._metered |= {one.ray_node for one in self._cluster.status().members if one.ray_node}
+        return {"nodes": packed(get([self._observer(node).run.remote(call) for node in self._metered]))}
 
     def do_usage(self, roles: Mapping[str, Sequence[tuple[int, str]]]) -> dict[str, Any]:
         """CPU time and memory, read on the node of each process."""
@@ -144,8 +162,8 @@ class Host:
         return {}
 
     def do_begin_schedule(self) -> dict[str, Any]:
-        self._slowing().begin_schedule()
-        return {}
+        began, sites = self._slowing().begin_schedule()
+        return {"began": began, "sites": sites}
 
     def do_counts(self) -> dict[str, Any]:
         return self._slowing().counts()
@@ -248,7 +266,7 @@ def factories_of(spec: SystemSpec) -> Factories:
         from etcray_bench.systems import slowed
 
         return slowed.FACTORIES
-    return FACTORIES
+    return (lambda: MeteredMemberActor, *FACTORIES[1:])
 
 
 def options_of(spec: SystemSpec, name: str, data_dir: str, address: str) -> LaunchOptions:

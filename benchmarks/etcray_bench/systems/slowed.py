@@ -21,13 +21,13 @@ from ray.experimental import internal_kv
 
 from etcray.gateway.actor import GatewayActor
 from etcray.history.actor import HistoryActor
-from etcray.member.actor import MemberActor
 from etcray.protocol import member as api
 from etcray.protocol.gateway import GatewayStatus
 from etcray.protocol.spec import RAY_NAMESPACE, decode_spec, member_actor_name
 from etcray.runtime import ray_runtime
 from etcray.transport import selection
 from etcray_bench.errors import LaboratoryError
+from etcray_bench.meters.member import MeteredMemberActor
 from etcray_bench.network import Network
 from etcray_bench.network.links import EmulatedTransport, Emulator, Wiring
 
@@ -53,7 +53,7 @@ def _install(spec: bytes, emulator: Emulator) -> Emulator:
     return emulator
 
 
-class SlowedMemberActor(MemberActor):
+class SlowedMemberActor(MeteredMemberActor):
     def __init__(self, spec: bytes, member_name: str) -> None:
         member = next(one for one in decode_spec(spec).members if one.name == member_name)
         self._emulator = _install(spec, Emulator(member=member.id))
@@ -152,11 +152,14 @@ class Control:
             self._chosen = Wiring(network=described, members=sites)
         self._rewire(self._chosen)
 
-    def begin_schedule(self) -> None:
-        """The times of partitions count from now."""
-        if self._chosen is not None:
-            self._chosen = msgspec.structs.replace(self._chosen, began=time.time())
-            self._rewire(self._chosen)
+    def begin_schedule(self) -> tuple[float, dict[str, str]]:
+        """The times of partitions count from now. Returns that time, and each member's site by its name."""
+        members, began = self._cluster.status().members, time.time()
+        if self._chosen is None:
+            return began, {}
+        self._chosen = msgspec.structs.replace(self._chosen, began=began)
+        self._rewire(self._chosen)
+        return began, {member.name: self._chosen.site_of(member.id) for member in members}
 
     def slow(self, role: str, disk_ms: float, peer_ms: float) -> str:
         """Slow the leader or the first follower, and return its name. `disk_ms` is added to each write to its

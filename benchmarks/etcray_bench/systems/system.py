@@ -9,15 +9,17 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from signal import Signals
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Protocol, Self
 
 from etcray.client import Client, CompactedError, EtcrayError
 from etcray.client.core import calls
 from etcray.protocol.conditions import Condition
+from etcray.protocol.raft_events import EventRow
 from etcray.support.processes import descendants
 from etcray_bench.load import Load, Part, prepare
 from etcray_bench.load.access import from_environment
 from etcray_bench.load.processes import Job, OnEdge, OnProgress, run_parts
+from etcray_bench.meters.files import Records
 from etcray_bench.network import Network
 from etcray_bench.processes import private_bytes, use_of
 from etcray_bench.results.records import RoleUse, Value
@@ -54,11 +56,32 @@ class Actor(NamedTuple):
     endpoint: str = ""
 
 
+class Hit(NamedTuple):
+    """A member that was signalled or slowed, and when, by time.perf_counter()."""
+
+    at: float
+    member: str
+
+
+class Meters(Protocol):
+    """The functions of `meters.files` and the members' event logs, over all nodes of a cluster."""
+
+    def open_window(self, lag_seconds: float, trace_from: float, trace_until: float) -> list[int]: ...
+
+    def close_window(self) -> list[int]: ...
+
+    def read_records(self) -> list[Records]: ...
+
+    def raft_events(self) -> list[EventRow]: ...
+
+
 class System(ABC):
     """A running cluster. `stop` ends everything that belongs to it, and is called in any case."""
 
     rules: Path
     """The directory of its interceptor, if the spec has `is_intercepted`."""
+    meters: Meters | None = None
+    """Only an etcray cluster that the laboratory has started has them."""
 
     def __init__(self, spec: SystemSpec) -> None:
         self.spec = spec
@@ -72,6 +95,8 @@ class System(ABC):
         Every fault does: etcray then raises its timeouts for a minute, and avoids a relay that failed."""
         self.companions = ExitStack()
         """What an experiment has started beside the cluster, to be stopped with it."""
+        self.hits: list[Hit] = []
+        """What faults have done to etcray's members, oldest first."""
         self._roles: dict[str, list[Process]] = {}
         """The processes by role, as of the last `refresh_roles`."""
 
@@ -205,8 +230,9 @@ class System(ABC):
         `can_be_slowed`."""
         raise SystemFailedError(f"{self.name} has no emulated network")
 
-    def begin_schedule(self) -> None:
-        """The times of the network's partitions count from now."""
+    def begin_schedule(self) -> tuple[float, Mapping[str, str]]:
+        """The times of the network's partitions count from now. Returns that moment by time.perf_counter(),
+        and each member's site by its name."""
         raise SystemFailedError(f"{self.name} has no emulated network")
 
     def counts(self) -> dict[str, float]:

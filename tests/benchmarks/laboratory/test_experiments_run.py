@@ -13,7 +13,7 @@ from etcray_bench.catalog.registry import experiments
 from etcray_bench.etcd import EtcdCluster, find_etcd
 from etcray_bench.experiments.experiment import Experiment, Settings
 from etcray_bench.experiments.sweep import Clusters, measure_once
-from etcray_bench.results.records import Point, Value
+from etcray_bench.results.records import COSTS, Point, Sample, Value
 from tests.etcd_tools import etcd_program
 
 pytestmark = pytest.mark.cluster
@@ -105,7 +105,37 @@ def settings_of(experiment: Experiment, clusters: Clusters) -> Settings:
         seconds = 3.0  # it has three phases
     elif experiment.name == "overload":
         seconds = experiment.seconds  # an answer may take until the deadline of its request
-    return replace(clusters.settings, seconds=max(seconds, experiment.seconds_min))
+    seconds = max(seconds, experiment.seconds_min)
+    return replace(
+        clusters.settings, seconds=seconds, trace_seconds=60.0 if experiment.name == "failover" else 0.0
+    )
+
+
+def check_raft(sample: Sample) -> None:
+    """What a sample with a load has about Raft."""
+    costs = {name: value for name, value in sample.figures.items() if name in COSTS}
+    if sample.system == "etcd":
+        assert not any((costs, sample.lag, sample.raft_events, sample.messages))
+        return
+    assert costs.keys() == set(COSTS)
+    assert (costs["ray_calls_per_request"] > 0) == (sample.conditions["transport"] == "ray")
+    has_peers = sample.conditions["members"] != 1
+    assert (costs["bytes_per_request"] > costs["raft_messages_per_request"] > 0) == has_peers
+    assert bool(sample.lag) == has_peers
+
+
+def check_failover(sample: Sample) -> None:
+    """The killed member was the leader, and the trace has messages from it and to its dead process."""
+    (kill,) = (event for event in sample.events if event.name == "kill")
+    first = sample.raft_events[:3]
+    assert len({one.member for one in first if (one.at_seconds, one.event) == (0, "role")}) == 3
+    leaders = [one for one in sample.raft_events if (one.event, one.role) == ("role", "leader")]
+    before = [one for one in leaders if one.at_seconds < kill.at_seconds]
+    assert kill.members == (before[-1].member,)
+    assert leaders[-1].term > before[-1].term
+    assert any(one.sender in kill.members and one.sent_seconds < kill.at_seconds for one in sample.messages)
+    assert any(one.receiver in kill.members and one.received_seconds is None for one in sample.messages)
+    assert len(sample.messages) <= round(sample.figures["raft_messages_per_request"] * sample.requests)
 
 
 def test_there_is_a_point_for_every_experiment() -> None:
@@ -139,6 +169,11 @@ def test_an_experiment_measures(name: str, clusters: Clusters) -> None:
             assert ("history" in sample.roles) == sample.conditions["history"]
         if sample.series:
             assert {"system", "members", "workload", "clients", "value_bytes"} <= sample.conditions.keys()
+            check_raft(sample)
+        if name == "failover" and sample.system == "etcray":
+            check_failover(sample)
+        else:
+            assert not sample.messages
         if point.variables.get("load") == "put-1":
             assert (sample.conditions["clients"], sample.conditions["value_bytes"]) == (1, 256)
         if name == "calibrate":
@@ -163,4 +198,6 @@ def test_a_leader_whose_disk_hangs_is_replaced_and_named(clusters: Clusters, mon
         assert sample.figures["elections"] >= 1
         if sample.system == "etcray":
             assert sample.figures["lost_leases"] == 0
+            assert len(sample.events[0].members) == 1
+            assert any(one.event == "campaign" for one in sample.raft_events)
             assert "MemberStalled" in [event.detail for event in sample.events]

@@ -191,6 +191,20 @@ def test_what_cannot_work_is_refused_before_a_cluster_starts(arguments, variable
     assert not (tmp_path / "results").exists()
 
 
+@pytest.mark.parametrize(
+    ("arguments", "seconds", "problem"),
+    [
+        ({"options": {"system": "etcd"}}, 1, "a trace needs"),
+        ({"workload": None}, 1, "a trace needs"),
+        ({}, -1, "trace_seconds must be"),
+        ({}, float("nan"), "trace_seconds must be"),
+    ],
+)
+def test_a_trace_that_cannot_be_made_is_refused(arguments, seconds, problem, tmp_path):
+    with pytest.raises(LaboratoryError, match=problem):
+        run(Experiment("wrong", **arguments), results=tmp_path / "results", trace_seconds=seconds)
+
+
 @slow
 def test_an_error_in_the_users_code_fails_its_point_and_no_other(gateway):
     def workload(client, worker):

@@ -88,10 +88,15 @@ def test_an_experiment_is_spread_and_outlasts_another_that_is_interrupted(
         status = system.status()
         assert len({member["ray_node"] for member in status["members"]}) == len(NAMES)
         assert len({gateway["ray_node"] for gateway in status["gateways"]}) == 2
-        settings = Settings(seconds=3.0, warmup_seconds=0.5, repetitions=1)
+        settings = Settings(seconds=3.0, warmup_seconds=0.5, repetitions=1, trace_seconds=60.0)
         sample = experiment.measure(system, {}, settings, lambda doing: None)
         assert sample.figures["nodes"] == len(NAMES)
         assert sample.figures["puts"] > 0
+        assert sample.figures["syncs_per_request"] > 0
+        members = {member["name"] for member in status["members"]}
+        assert (
+            {one.sender for one in sample.messages} == {one.member for one in sample.raft_events} == members
+        )
         assert sample.conditions["ray_nodes"] == sample.conditions["processes"] == len(NAMES)
         assert sample.conditions["hardware"].count(" cores, ") == len(NAMES)
         assert sample.figures["machine.generator_share"] > 0
