@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from etcray_bench.results.reading import read_runs
 from tests.etcd_tools import require_etcd
 from tests.examples.blocks import example, examples
 
@@ -75,6 +76,16 @@ def test_the_pause_against_the_election_timeout(machine):
     printed = machine.run(example("experiments.md", "failover.pdf"), seconds=HOURS)
     assert "6 of 6 points done, run 1" in printed
     assert (machine.home / "failover.pdf").read_bytes().startswith(b"%PDF")
+
+
+@pytest.mark.long(part="experiments")
+def test_a_trace(machine):
+    assert "1 of 1 points done" in machine.run(example("experiments.md", "traced.duckdb"), seconds=HOURS)
+    (run,) = read_runs(machine.home / "traced.duckdb")
+    for sample in run.points[0].samples:
+        times = [message.sent_seconds for message in sample.messages]
+        assert 0 < times[-1] - times[0] <= 1
+    assert "<svg" in (machine.home / "traced.html").read_text()
 
 
 @pytest.mark.long(part="experiments")

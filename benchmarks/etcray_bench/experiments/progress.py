@@ -12,7 +12,7 @@ from rich.progress import Progress as Bar
 
 from etcray_bench.experiments.experiment import PointValues, shown
 from etcray_bench.load import flow
-from etcray_bench.results.records import COSTS, AT_LEAST, PAUSE, Point, Sample
+from etcray_bench.results.records import AT_LEAST, COSTS, PAUSE, Point, Sample
 from etcray_bench.systems.machines import PREFIX
 
 LINE_SECONDS: Final = 20.0
