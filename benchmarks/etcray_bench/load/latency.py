@@ -46,6 +46,11 @@ class Latency(msgspec.Struct, frozen=True, kw_only=True):
             histogram=histogram.encode(),
         )
 
+    def by_share(self) -> dict[str, float]:
+        """The usual percentiles, by their names. The result is empty if nothing was timed."""
+        found = {"p50": self.p50_ms, "p90": self.p90_ms, "p99": self.p99_ms, "p999": self.p999_ms}
+        return {**found, "max": self.max_ms} if self.count else {}
+
     def percentiles_ms(self, percentiles: Sequence[float]) -> list[float]:
         """The latency at each of these percentiles."""
         return _at(merged([self.histogram] if self.count else []), percentiles)

@@ -102,16 +102,7 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def latency_ms(self) -> dict[str, float]:
         """The result is empty if nothing was timed."""
-        found = self.latency
-        if not found.count:
-            return {}
-        return {
-            "p50": found.p50_ms,
-            "p90": found.p90_ms,
-            "p99": found.p99_ms,
-            "p999": found.p999_ms,
-            "max": found.max_ms,
-        }
+        return self.latency.by_share()
 
     @property
     def generator_cpu_us_per_request(self) -> float:

@@ -1,5 +1,5 @@
 """What must be true between members: the properties of figure 3 of the Raft paper, of reads, and of
-changes of membership."""
+changes of membership. A failed assertion begins with the name of its rule."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ class SafetyChecker:
         """By index and term: kind and data, and the term of the entry before it."""
         self.committed: list[Entry | None] = [None]
         """By index; what any member has applied. The one at 0 does not exist."""
+        self._applied_in: list[Term] = [Term(0)]
+        """By index, the term of the member that applied the entry first. It was committed by then."""
         self.memberships: list[tuple[Index, Membership]] = [(Index(0), cluster.membership)]
         """All that were ever in effect, with the index from which on each was."""
         self._reads: dict[tuple[MemberId, Term, int], Index] = {}
@@ -63,18 +65,21 @@ class SafetyChecker:
         if self._leaders.get(term) == member.id:
             return
         assert self._leaders.setdefault(term, member.id) == member.id, (
-            f"{member.id} and {self._leaders[term]} both lead term {term}"
+            f"Election Safety: {member.id} and {self._leaders[term]} both lead term {term}"
         )
         counts_by = member.raft.state.membership
-        assert member.id in counts_by.voters, f"{member.id} leads term {term}, but is no voter"
+        assert member.id in counts_by.voters, f"Membership: {member.id} leads term {term}, but is no voter"
         assert counts_by in [one for _, one in self.memberships[-2:]], (
-            f"{member.id} leads term {term} by {counts_by}, more than a change behind {self.membership}"
+            f"Membership: {member.id} leads term {term} by {counts_by}, more than a change behind "
+            f"{self.membership}"
         )
         log = member.raft.state.log
         for entry in self.committed[log.base_index + 1 :]:
             assert entry is not None, "nothing is committed at 0"
-            assert log.term(entry.index) == entry.term, (
-                f"{member.id} leads term {term} without the committed {entry.index}/{entry.term}"
+            # Late votes may elect a member in a term that is over. It need not have what was committed later.
+            assert log.term(entry.index) == entry.term or self._applied_in[entry.index] > term, (
+                f"Leader Completeness: {member.id} leads term {term} without the committed "
+                f"{entry.index}/{entry.term}"
             )
 
     def _check_log_matching(self, member: Member, entries: tuple[Entry, ...]) -> None:
@@ -84,25 +89,35 @@ class SafetyChecker:
         voters = self._cluster.membership.voters
         for entry in entries:
             if len(voters) == 1 and len(self.memberships) == 1:
-                assert self._cluster.members[voters[0]].disk.holds(entry), f"{entry} is seen, but not durable"
+                assert self._cluster.members[voters[0]].disk.holds(entry), (
+                    f"Log Matching: {entry} is seen, but not durable"
+                )
             previous = member.raft.state.log.term(Index(entry.index - 1))
-            assert previous is not None, f"{member.id} has {entry.index} but nothing before it"
+            assert previous is not None, f"Log Matching: {member.id} has {entry.index} but nothing before it"
             found = (entry.kind, entry.data, previous)
             assert self._entries.setdefault((entry.index, entry.term), found) == found, (
-                f"{member.id} has another {entry.index}/{entry.term} than somebody else"
+                f"Log Matching: {member.id} has another {entry.index}/{entry.term} than somebody else"
             )
 
     def _check_applied(self, member: Member, entry: Entry) -> None:
         """State Machine Safety (5.4.3), and that what is committed is durable on a majority."""
-        assert member.disk.holds(entry), f"{member.id} applies {entry.index}, which it may still lose"
+        assert member.disk.holds(entry), (
+            f"Durability: {member.id} applies {entry.index}, which it may still lose"
+        )
         if entry.index < len(self.committed):
             assert self.committed[entry.index] == entry, (
-                f"{member.id} applies {entry.index}/{entry.term}, others {self.committed[entry.index]}"
+                f"State Machine Safety: {member.id} applies {entry.index}/{entry.term}, "
+                f"others {self.committed[entry.index]}"
             )
             return
-        assert entry.index == len(self.committed), f"{entry.index} applied, {len(self.committed)} is next"
+        assert entry.index == len(self.committed), (
+            f"State Machine Safety: {entry.index} applied, {len(self.committed)} is next"
+        )
         self.committed.append(entry)
-        assert self._is_on_majority(entry), f"{entry.index}/{entry.term} is not durable on a majority"
+        self._applied_in.append(member.raft.state.term)
+        assert self._is_on_majority(entry), (
+            f"Durability: {entry.index}/{entry.term} is not durable on a majority"
+        )
         if entry.kind is EntryKind.MEMBERSHIP:
             self._check_change(entry)
 
@@ -111,7 +126,9 @@ class SafetyChecker:
         memberships differ by one."""
         membership = change_membership(self.membership, entry.data)
         difference = set(membership.voters) ^ set(self.membership.voters)
-        assert len(difference) <= 1, f"entry {entry.index} changes the voters {difference} at once"
+        assert len(difference) <= 1, (
+            f"Membership: entry {entry.index} changes the voters {difference} at once"
+        )
         self.memberships.append((entry.index, membership))
 
     def begin_read(self, member: Member, token: int) -> None:
@@ -121,18 +138,26 @@ class SafetyChecker:
     def _check_read(self, member: Member, token: int, index: Index) -> None:
         terms = [term for owner, term, one in self._reads if owner == member.id and one == token]
         lowest = self._reads.pop((member.id, max(terms), token))
-        assert index >= lowest, f"{member.id} reads at {index}, {lowest} was committed before"
+        assert index >= lowest, (
+            f"Linearizable Reads: {member.id} reads at {index}, {lowest} was committed before"
+        )
         self.reads_answered += 1
 
     def check_durable(self) -> None:
         """No crash has taken a committed entry away from a majority."""
         for entry in self.committed[max(1, len(self.committed) - 20) :]:
             assert entry is not None, "nothing is committed at 0"
-            assert self._is_on_majority(entry), f"{entry.index}/{entry.term} is on no majority now"
+            assert self._is_on_majority(entry), (
+                f"Durability: {entry.index}/{entry.term} is on no majority now"
+            )
 
     def check_membership(self, member: Member) -> None:
         """What a member goes by follows from what it has applied."""
         expected = self.membership_at(member.applied_index)
-        assert member.membership == expected, f"{member.id} has {member.membership}, {expected} is applied"
+        assert member.membership == expected, (
+            f"Membership: {member.id} has {member.membership}, {expected} is applied"
+        )
         if not member.unapplied and member.raft.state.installing is None:
-            assert member.raft.state.membership == expected, f"{member.id} goes by another than {expected}"
+            assert member.raft.state.membership == expected, (
+                f"Membership: {member.id} goes by another than {expected}"
+            )

@@ -1,4 +1,4 @@
-"""Members with a simulated disk and network, driven by hand: the ground of all tests of the core.
+"""Members with a simulated disk and network, driven by hand: the ground of every simulation of the core.
 
 Nothing happens by itself. A record becomes durable in `sync`, a message arrives in `deliver`, time
 passes in `wait`. A crash loses what was not synced. Every call checks the member's own invariants.
@@ -10,7 +10,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -31,8 +31,10 @@ from etcray_storage.protocol.types import (
     Term,
 )
 
-ELECTION_S = 1.0
-HEARTBEAT_S = 0.1
+ELECTION_S: Final = 1.0
+HEARTBEAT_S: Final = 0.1
+READIES_MAX: Final = 100_000
+"""A core that has this many readies in a row will never run out of them."""
 
 encode_messages = msgspec.msgpack.Encoder().encode
 decode_messages = msgspec.msgpack.Decoder(list[Message]).decode
@@ -65,8 +67,10 @@ class Disk:
     def entries(self, first: Index, last: Index, bytes_max: int) -> list[Entry]:
         assert self.base_index < first <= last <= self.last_index, f"read of {first}..{last}"
         found: list[Entry] = []
+        size = 0
         for entry in self._entries[first - self.base_index - 1 : last - self.base_index]:
-            if found and sum(len(one.data) for one in found) + len(entry.data) > bytes_max:
+            size += len(entry.data)
+            if found and size > bytes_max:
                 break
             found.append(entry)
         return found
@@ -179,6 +183,7 @@ class Member:
         self.lost_reads: list[int] = []
         self.snapshots_wanted: list[SnapshotWanted] = []
         self.readies: list[Ready] = []
+        """Only a cluster that is driven by hand keeps them."""
 
     def crash(self, writes_done: int = 0) -> None:
         """Lose everything in memory; the first `writes_done` writes reach the disk, unreported."""
@@ -190,10 +195,11 @@ class Member:
     def perform(self) -> None:
         """Take out everything that is ready, and do what needs no disk."""
         self.invariants.check()
-        while self.raft.has_ready():
+        for _ in range(READIES_MAX):
+            if not self.raft.has_ready():
+                return
             ready = self.raft.ready()
             self.invariants.check()
-            self.readies.append(ready)
             self._observe(self, ready)
             if ready.record is not None:
                 self.writes.append(Write(ready.record, ready.snapshot))
@@ -210,6 +216,7 @@ class Member:
             self.answered.extend((state.token, state.index) for state in ready.read_states)
             self.lost_reads.extend(ready.reads_lost)
             self.snapshots_wanted.extend(ready.snapshots_wanted)
+        raise AssertionError(f"Progress: {self.id} never runs out of effects")
 
     def apply(self, count: int) -> None:
         """Apply the oldest entries that were handed out."""
@@ -289,7 +296,7 @@ class Cluster:
         )
         """The founders'."""
         self._seed = seed
-        self._limits = limits
+        self._limits = {"election_s": ELECTION_S, "heartbeat_s": HEARTBEAT_S, **limits}
         self.members: dict[MemberId, Member] = {}
         for member in self.membership.voters + self.membership.learners:
             self.join(member)
@@ -299,16 +306,18 @@ class Cluster:
 
     def join(self, member: int) -> Member:
         """Start a member with an empty disk. All it knows is the founders."""
-        config = RaftConfig(
-            member=MemberId(member), election_s=ELECTION_S, heartbeat_s=HEARTBEAT_S, **self._limits
-        )
+        config = RaftConfig(member=MemberId(member), **self._limits)
         seed = self._seed * 1000 + len(self.members)
         one = Member(config, self.membership, seed, self.clock, self.send, self.observe)
         self.members[one.id] = one
         return one
 
     def observe(self, member: Member, ready: Ready) -> None:
+        member.readies.append(ready)
         self.events.extend(f"{member.id}: {line}" for line in describe_ready(ready))
+
+    def observe_arrival(self, message: Message, *, is_lost: bool) -> None:
+        self.events.append(f"{'lost' if is_lost else 'arrives'} {describe_message(message)}")
 
     # --- the network ----------------------------------------------------------------------
 
@@ -340,9 +349,9 @@ class Cluster:
     def arrive(self, message: Message) -> None:
         member = self.members.get(message.recipient)
         if member is None or not member.running or self.is_cut(message.sender, message.recipient):
-            self.events.append(f"lost {describe_message(message)}")
+            self.observe_arrival(message, is_lost=True)
             return
-        self.events.append(f"arrives {describe_message(message)}")
+        self.observe_arrival(message, is_lost=False)
         member.raft.step(message, self.clock(member))
         member.perform()
 
@@ -368,7 +377,7 @@ class Cluster:
             if not self.network:
                 return
             self.deliver()
-        raise AssertionError(f"the cluster does not come to rest: {len(self.network)} messages")
+        raise AssertionError(f"Progress: the cluster does not come to rest: {len(self.network)} messages")
 
     def tick(self, member: int) -> None:
         """Advance the time to a member's next deadline, and let it alone notice."""

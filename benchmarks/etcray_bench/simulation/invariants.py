@@ -1,7 +1,7 @@
 """What must be true of one member after every step, whatever came in.
 
 Keep an `Invariants` beside each `Raft` and call `check` after every call. What must be true between members
-(one leader a term, matching logs) is checked by the simulator.
+(one leader a term, matching logs) is in `checker`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from etcray.raft.progress import ProgressState
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Role
 from etcray.raft.state import Leadership, State
-from etcray_storage.protocol.types import NOBODY, Index
+from etcray_storage.protocol.types import NOBODY
 
 
 class Invariants:
@@ -19,42 +19,52 @@ class Invariants:
     the member restarts: it may forget its commit index, its role and what was not durable."""
 
     def __init__(self, raft: Raft) -> None:
-        self._raft = raft
-        self._before = raft.status()
+        self._state = raft.state
         _check_state(raft.state)
+        self._remember()
 
     def check(self) -> None:
-        _check_state(self._raft.state)
+        _check_state(self._state)
         self._check_delta()
+        self._remember()
+
+    def _remember(self) -> None:
+        state = self._state
+        self._term, self._vote, self._role = state.term, state.vote, state.role
+        self._commit, self._applied = state.commit, state.applied
+        self._base_index, self._last_index = state.log.base_index, state.log.last_index
+        progress = {} if state.leading is None else state.leading.progress
+        self._matches = {peer: one.match_index for peer, one in progress.items()}
 
     def _check_delta(self) -> None:
-        before, now = self._before, self._raft.status()
-        assert now.term >= before.term, f"term fell from {before.term} to {now.term}"
-        assert now.commit >= before.commit, f"commit fell from {before.commit} to {now.commit}"
-        assert now.applied >= before.applied, f"applied fell from {before.applied} to {now.applied}"
-        assert now.first_index >= before.first_index, "the log's first index fell"
-        if now.term == before.term:
-            assert before.vote in (NOBODY, now.vote), f"vote {before.vote} -> {now.vote} in term {now.term}"
-            if before.role is now.role is Role.LEADER:
-                self._check_leader_delta()
-        self._before = now
+        now = self._state
+        assert now.term >= self._term, f"Monotonic Terms: term fell from {self._term} to {now.term}"
+        assert now.commit >= self._commit, f"Monotonic Commit: it fell from {self._commit} to {now.commit}"
+        assert now.applied >= self._applied, f"applied fell from {self._applied} to {now.applied}"
+        assert now.log.base_index >= self._base_index, "the log's first index fell"
+        if now.term == self._term:
+            assert self._vote in (NOBODY, now.vote), (
+                f"One Vote per Term: {now.member} voted for {self._vote} and {now.vote} in term {now.term}"
+            )
+            if self._role is Role.LEADER and now.leading is not None:
+                self._check_leader_delta(now.leading)
 
-    def _check_leader_delta(self) -> None:
-        before, now = self._before, self._raft.status()
-        assert now.last_index >= before.last_index, "a leader removed entries from its log (5.3)"
-        if now.commit > before.commit:
-            reached = {peer.member for peer in now.peers if peer.match_index >= now.commit}
-            if now.stable_index >= now.commit:
+    def _check_leader_delta(self, leading: Leadership) -> None:
+        now = self._state
+        assert now.log.last_index >= self._last_index, f"Leader Append-Only: {now.member} removed entries"
+        if now.commit > self._commit:
+            reached = {peer for peer, one in leading.progress.items() if one.match_index >= now.commit}
+            if now.log.stable_index >= now.commit:
                 reached.add(now.member)
             voters = now.membership.voters
-            assert 2 * len(reached.intersection(voters)) > len(voters), (
-                f"commit {now.commit} is reached by {sorted(reached)} only, of {voters}"
+            holders = len(reached.intersection(voters))
+            assert 2 * holders > len(voters), (
+                f"Commit by Majority: {now.member} commits entry {now.commit}, which only {holders} of "
+                f"{len(voters)} voters have acknowledged"
             )
-        known = {old.member: old for old in before.peers}
-        for new in now.peers:
-            old = known.get(new.member, new)
-            assert new.match_index >= old.match_index, (
-                f"match of {new.member} fell from {old.match_index} to {new.match_index}"
+        for peer, progress in leading.progress.items():
+            assert progress.match_index >= self._matches.get(peer, 0), (
+                f"match of {peer} fell from {self._matches[peer]} to {progress.match_index}"
             )
 
 
@@ -105,12 +115,13 @@ def _check_leading(state: State, leading: Leadership) -> None:
     assert set(leading.progress) == members - {state.member}, f"progress of {sorted(leading.progress)}"
     assert bool(leading.removed_at) == (not state.is_voter), f"removed at {leading.removed_at}, leads"
     assert not leading.removed_at or leading.transfer is not None, "was removed and does not hand over"
+    end, sequence = log.last_index + 1, leading.reads.sequence
     for peer, progress in leading.progress.items():
-        assert progress.match_index < progress.next_index <= Index(log.last_index + 1), (
+        assert progress.match_index < progress.next_index <= end, (
             f"{peer}: match {progress.match_index}, next {progress.next_index}, last {log.last_index}"
         )
-        assert progress.read_sequence_echoed <= progress.read_sequence_sent <= leading.reads.sequence, (
+        assert progress.read_sequence_echoed <= progress.read_sequence_sent <= sequence, (
             f"{peer}: echoed {progress.read_sequence_echoed}, sent {progress.read_sequence_sent}"
         )
-        if progress.state is ProgressState.PROBE and progress.match_index == log.last_index:
+        if progress.match_index == log.last_index and progress.state is ProgressState.PROBE:
             assert progress.next_index == log.last_index + 1, f"{peer}: probes a log that is all there"

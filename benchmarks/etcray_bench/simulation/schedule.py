@@ -1,8 +1,5 @@
 """A random schedule of everything that can go wrong, from one seed; then healing, then progress.
 
-    python -m etcray_bench.simulation.schedule 17             # run one seed again, with its story
-    python -m etcray_bench.simulation.schedule 0 20000        # run many
-
 Messages are lost, doubled, reordered and cut off; members crash with half of their writes done, and
 come back; clocks run at different rates; logs are compacted, so that snapshots are needed; transfers
 fail; entries wait to be applied. Members are added, promoted and removed, the leader too, and
@@ -14,22 +11,22 @@ leadership over. Then all but a minority of the voters stop, and no member may g
 from __future__ import annotations
 
 import random
-import sys
-from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
 
 from etcray.raft.config import BACKOFF_FACTOR
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
-from etcray.raft.ready import Ready
-from etcray_bench.simulation.checker import SafetyChecker
-from etcray_bench.simulation.cluster import ELECTION_S, HEARTBEAT_S, Cluster, Member
-from etcray_bench.simulation.describe import describe_status
+from etcray_bench.simulation.checked import CheckedCluster
+from etcray_bench.simulation.cluster import ELECTION_S, HEARTBEAT_S, Member
 from etcray_storage.protocol.types import NOBODY, Index, MemberId
 
-NETWORK_MESSAGES_MAX = 60
-MEMBERS_MAX = 6
+STEPS: Final = 1000
+SHOWN_STEP_SECONDS: Final = 0.001
+NETWORK_MESSAGES_MAX: Final = 60
+MEMBERS_MAX: Final = 6
 """At one time; over a whole schedule there may be twice as many."""
-SHAPES = (
+SHAPES: Final = (
     ((1, 2, 3), ()),
     ((1, 2, 3), ()),
     ((1, 2, 3, 4, 5), ()),
@@ -39,11 +36,21 @@ SHAPES = (
 )
 
 
-class Simulation:
+class _SteppedCluster(CheckedCluster):
+    """Most steps of a schedule take no time. They are recorded one after the other, for a diagram."""
+
+    _recorded = 0
+
+    def moment(self) -> float:
+        self._recorded += 1
+        return self.now + self._recorded * SHOWN_STEP_SECONDS
+
+
+class Schedule:
     def __init__(self, seed: int) -> None:
         self.rng = rng = random.Random(seed)
         voters, learners = SHAPES[rng.randrange(len(SHAPES))]
-        self.cluster = Cluster(
+        self.cluster = _SteppedCluster(
             voters,
             learners,
             seed=seed,
@@ -54,8 +61,7 @@ class Simulation:
             log_cache_bytes=rng.choice((200, 2000, 100_000)),
             append_delay_s=0.0 if seed % 3 else HEARTBEAT_S / 4,
         )
-        self.checker = SafetyChecker(self.cluster)
-        self.counts: Counter[str] = Counter()
+        self.checker = self.cluster.checker
         self.applies_slowly = rng.random() < 0.5
         for member in self.cluster.members.values():
             self.set_up(member)
@@ -107,16 +113,11 @@ class Simulation:
 
     def set_up(self, member: Member) -> None:
         member.clock_rate = self.rng.choice((0.7, 1.0, 1.0, 1.3))
-        member._observe = self.observe
         member.applies_by_itself = not self.applies_slowly
 
-    def observe(self, member: Member, ready: Ready) -> None:
-        self.cluster.observe(member, ready)
-        self.checker.observe(member, ready)
-
-    def run(self, steps: int) -> None:
+    def run(self) -> None:
         actions, weights = list(self.actions), list(self.actions.values())
-        for action in self.rng.choices(actions, weights, k=steps):
+        for action in self.rng.choices(actions, weights, k=STEPS):
             action()
         self.checker.check_durable()
         self.heal_and_progress()
@@ -164,12 +165,8 @@ class Simulation:
     def propose(self) -> None:
         for leader in self.cluster.leaders():
             self.proposed += 1
-            try:
+            with suppress(ProposalDroppedError, NotLeaderError):
                 self.cluster.propose(leader.id, b"%d" % self.proposed * self.rng.choice((1, 1, 5)))
-            except ProposalDroppedError as e:
-                self.counts[f"dropped for {e.reason}"] += 1
-            except NotLeaderError:
-                self.counts["proposed to a removed leader"] += 1
 
     def change(self) -> None:
         """Any change to any membership that a leader has; most often one that makes sense."""
@@ -182,13 +179,8 @@ class Simulation:
             choices += [f"promote {learner}" for learner in learners]
             if self.rng.random() < 0.1:
                 choices = [f"remove {leader.id}"]
-            try:
+            with suppress(ProposalDroppedError, NotLeaderError):
                 self.cluster.change(leader.id, self.rng.choice(choices))
-                self.counts["change"] += 1
-            except ProposalDroppedError as e:
-                self.counts[f"change dropped for {e.reason}"] += 1
-            except NotLeaderError:
-                self.counts["change proposed to a removed leader"] += 1
 
     def join(self) -> None:
         """Start members that were added. All that they know is the founders."""
@@ -212,20 +204,14 @@ class Simulation:
             return
         for member in self.cluster.members.values():
             if member.id not in membership.voters + membership.learners + tuple(self.stopped):
-                self.counts["stopped"] += 1
                 self.stopped.add(member.id)
                 if member.running:
-                    member.crash(self.rng.randint(0, len(member.writes)))
+                    self.cluster.crash(member.id, self.rng.randint(0, len(member.writes)))
 
     def transfer_leadership(self) -> None:
         for leader in self.cluster.leaders():
-            try:
+            with suppress(TransferRefusedError, NotLeaderError):
                 self.cluster.transfer_leadership(leader.id, self.rng.choice(sorted(self.cluster.members)))
-                self.counts["transfer"] += 1
-            except TransferRefusedError:
-                self.counts["transfer refused"] += 1
-            except NotLeaderError:
-                self.counts["transfer by a removed leader"] += 1
 
     def apply(self) -> None:
         if (member := self.running()) is not None and member.unapplied:
@@ -244,17 +230,15 @@ class Simulation:
 
     def crash(self) -> None:
         if (member := self.running()) is not None:
-            self.counts["crash"] += 1
             member.flush(Index(self.rng.randint(member.disk.flushed, member.applied_index)))
-            member.crash(self.rng.randint(0, len(member.writes)))
+            self.cluster.crash(member.id, self.rng.randint(0, len(member.writes)))
 
     def blink(self) -> None:
         """A member with writes on their way loses them, and is back before anybody notices."""
         unsynced = [member for member in self.cluster.members.values() if member.running and member.writes]
         if unsynced:
-            self.counts["blink"] += 1
             member = self.rng.choice(unsynced)
-            member.crash()
+            self.cluster.crash(member.id)
             self.cluster.restart(member.id)
 
     def restart(self) -> None:
@@ -285,7 +269,6 @@ class Simulation:
     def finish_snapshot(self) -> None:
         for member in self.cluster.members.values():
             if member.running and member.snapshots_wanted:
-                self.counts["snapshot"] += 1
                 self.cluster.transfer_snapshot(member.id, ok=self.rng.random() < 0.7)
 
     # --- liveness -------------------------------------------------------------------------
@@ -312,9 +295,11 @@ class Simulation:
             self.wait()
         for member in self.current_members():
             applied = member.applied_index
-            assert applied == index, f"{member.id} applied {applied} after healing, {index} is committed"
+            assert applied == index, (
+                f"Progress: {member.id} applied {applied} after healing, {index} is committed"
+            )
             self.checker.check_membership(member)
-        assert any(one == token for one, _ in leader.answered), "a read is never answered"
+        assert any(one == token for one, _ in leader.answered), "Progress: a read is never answered"
         self.hand_over()
         self.checker.check_durable()
 
@@ -327,7 +312,7 @@ class Simulation:
         self.cluster.transfer_leadership(leader.id, successor)
         self.cluster.settle()
         now = self.only_leader()
-        assert now.id == successor, f"{leader.id} handed over to {successor}, but {now.id} leads"
+        assert now.id == successor, f"Progress: {leader.id} handed over to {successor}, but {now.id} leads"
 
     def lose_quorum(self) -> None:
         voters = self.checker.membership.voters
@@ -341,11 +326,13 @@ class Simulation:
         for member in self.cluster.members.values():
             if member.running:
                 leader = member.raft.status().leader
-                assert leader == NOBODY, f"{member.id} names the leader {leader} without a quorum"
+                assert leader == NOBODY, (
+                    f"Check Quorum: {member.id} names the leader {leader} without a quorum"
+                )
 
     def only_leader(self) -> Member:
         leaders = self.cluster.leaders()
-        assert len(leaders) == 1, f"{len(leaders)} leaders after healing"
+        assert len(leaders) == 1, f"Progress: {len(leaders)} leaders after healing"
         return leaders[0]
 
     def wait(self) -> None:
@@ -364,40 +351,3 @@ class Simulation:
 
     def is_level(self) -> bool:
         return len({member.applied_index for member in self.current_members()}) == 1
-
-
-def run_seed(seed: int, steps: int = 1000) -> Simulation:
-    """Run one seed. What goes wrong comes with the seed and the last events."""
-    simulation = Simulation(seed)
-    try:
-        simulation.run(steps)
-    except Exception as e:
-        story = "\n".join(simulation.cluster.events[-60:])
-        members = "\n".join(
-            describe_status(member.raft.status()) for member in simulation.cluster.members.values()
-        )
-        e.add_note(f"{story}\n{members}\nrun again: python -m etcray_bench.simulation.schedule {seed}")
-        raise
-    return simulation
-
-
-def main() -> None:
-    first = int(sys.argv[1])
-    if len(sys.argv) == 2:
-        simulation = run_seed(first)
-        print("\n".join(simulation.cluster.events))
-        return
-    totals: Counter[str] = Counter()
-    for seed in range(first, int(sys.argv[2])):
-        simulation = run_seed(seed)
-        totals.update(simulation.counts)
-        totals.update(
-            committed=len(simulation.checker.committed) - 1,
-            reads=simulation.checker.reads_answered,
-            changes_applied=len(simulation.checker.memberships) - 1,
-        )
-    print(f"{int(sys.argv[2]) - first} seeds passed: {dict(totals)}")
-
-
-if __name__ == "__main__":
-    main()
