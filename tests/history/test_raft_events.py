@@ -8,6 +8,7 @@ import pyarrow as pa
 import pytest
 
 from etcray.protocol.methods import Kind
+from etcray.testing import LocalServer
 from etcray_storage.query.views.schema import NAMES, reads_only_raft_events
 from tests.history.local_history import ask_sql, rows_from, serving_history
 from tests.member.local_cluster import STEADY, LocalCluster
@@ -57,6 +58,13 @@ def test_an_election_is_explained_also_without_a_quorum(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_a_gateway_needs_no_leader_for_the_events_alone() -> None:
+    with LocalServer(history=True) as server, server.client() as client:
+        alone = client.sql("SELECT reason FROM raft_events WHERE role = 'leader'", timeout=60)
+        assert (alone.stale, alone.fetchall()) == (True, [("elected with 1 of 1 votes",)])
+        assert not client.sql("FROM raft_events, kv", timeout=60).stale
+
+
 def test_a_query_that_names_another_table_still_waits_for_the_leader() -> None:
     assert reads_only_raft_events('SELECT member, role FROM "RAFT_EVENTS"')
     assert not reads_only_raft_events("SELECT 1")
