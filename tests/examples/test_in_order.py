@@ -161,6 +161,7 @@ def test_sql(machine):
     assert machine.run("etcdctl get /jobs/17/state --print-value-only") == "running\n"
     assert "greeting\n(1 row" in machine.python(example("sql.md", "kv_as_of(?)"))
     assert re.search(r"(?s)avg\(commands\).*\d", machine.run(example("sql.md", "raft_log('member2')")))
+    assert re.search(r"/jobs/17/state .* member\d", machine.run(example("sql.md", "raft_commands")))
     assert "reason" in machine.run(example("monitoring.md", "FROM raft_events"))
 
 
