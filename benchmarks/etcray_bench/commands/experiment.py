@@ -8,10 +8,10 @@ from typing import Annotated
 import typer
 
 from etcray.cli.option_classes import Commands
-from etcray_bench.commands.options import RunOptions
+from etcray_bench.commands.options import FRESH_HELP, RESULTS, RESULTS_HELP, RunOptions
 
 experiment_app = Commands(
-    help="Run experiments on real clusters, and report or compare their results.",
+    help="Run experiments on real or simulated clusters, and report or compare their results.",
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
@@ -101,6 +101,45 @@ def sweep(
     from etcray_bench.commands import running
 
     running.sweep(variables, name, options, address or "")
+
+
+@experiment_app.command()
+def simulate(
+    variables: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[VARIABLE=VALUE,...]...",
+            help="members (up to 101), transport, rtt_ms, jitter_ms, loss, sync_ms, election_timeout, "
+            "heartbeat_interval, rate, fault (pause, kill, partition, none or chaos), who (leader or "
+            "follower), fault_seconds, notice_ms. Default: fault=pause,chaos.",
+            show_default=False,
+        ),
+    ] = None,
+    seeds: Annotated[
+        int | None,
+        typer.Option(min=1, max=100_000, help="Seeds per point, from 0. Default: 20.", show_default=False),
+    ] = None,
+    seed: Annotated[
+        int | None, typer.Option(min=0, max=2**31, help="Run only this seed.", show_default=False)
+    ] = None,
+    seconds: Annotated[float, typer.Option(min=0.1, help="Virtual seconds per seed.")] = 2.0,
+    results: Annotated[Path, typer.Option(metavar="FILE", help=RESULTS_HELP)] = RESULTS,
+    fresh: Annotated[bool, typer.Option("--fresh", help=FRESH_HELP)] = False,
+    address: Annotated[
+        str,
+        typer.Option(
+            help="Address of a running Ray cluster, or auto. The seeds are spread over its CPUs.",
+            show_default=False,
+        ),
+    ] = "",
+) -> None:
+    """Run the Raft core in virtual time, and check its safety at every step. CPU time is not modelled."""
+    from etcray_bench.commands import simulating
+
+    request = simulating.Request(
+        seeds=simulating.seeds_of(seeds, seed), seconds=seconds, results=results, address=address, fresh=fresh
+    )
+    simulating.simulate(variables or [], request)
 
 
 Given = Annotated[

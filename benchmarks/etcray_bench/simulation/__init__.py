@@ -10,7 +10,7 @@ two check Raft's safety at every step, and a seed always gives the same run.
 The core is only called, never patched, so it may be compiled. A step's checks never walk the whole log, and
 only a leader's walk its peers.
 
-Not modelled: CPU time, bandwidth, the state machine, and gateways with their batches. `prediction` has those.
+Not modelled: CPU time, bandwidth, and the state machine. `prediction` has the first two.
 
 Each of these imports only from those below it:
 

@@ -1,4 +1,4 @@
-"""What the core says and does in words, as the recorded scripts have it.
+"""What the core says and does in words, for the tests' scripts and for a broken rule.
 
 1>2 append t3 5/3 +2 commit 4 read 7       entries 6 and 7 after entry 5 of term 3
 2>1 ack t3 7 read 7
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final, assert_never
 
+from etcray.raft.events import EventKind
 from etcray.raft.messages import (
     AppendRequest,
     AppendResponse,
@@ -87,7 +88,8 @@ def describe_ready(ready: Ready) -> list[str]:
     lines: list[str] = []
     if ready.soft_state is not None:
         soft = ready.soft_state
-        cause = f": {soft.cause.described()}" if soft.cause.what else ""
+        reasons = [one.reason for one in ready.events if one.kind is EventKind.ROLE and one.reason.what]
+        cause = f": {reasons[-1].described()}" if reasons else ""
         lines.append(f"{soft.role} in term {soft.term}, leader {soft.leader or 'unknown'}{cause}")
     if ready.snapshot is not None:
         lines.append(f"install snapshot {ready.snapshot.index}/{ready.snapshot.term}")

@@ -26,7 +26,7 @@ MEMBERS_MAX: Final = 101
 POINTS_MAX: Final = 1_000
 SECONDS_MAX: Final = 3_600.0
 WRITES_MAX: Final = 200_000
-"""Of one seed. Every member keeps its whole log in memory."""
+"""Of one seed. Each may be an entry, and every member keeps its whole log in memory."""
 
 
 class Fault(StrEnum):

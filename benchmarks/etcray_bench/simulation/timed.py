@@ -1,8 +1,8 @@
 """One seed in virtual time: a first election, then writes at a steady rate, and a fault after a third of the
 time. The run goes on beyond its time until a lost leader is replaced, so that no slow election is left out.
 
-Writes arrive at the leader as a Poisson process, and each is an entry of its own. Those that find no leader,
-or are not committed by theirs, go to the next one as one entry, as a gateway's batch does.
+Writes arrive as a Poisson process, at one gateway beside the leader. Like a real one with few clients, it has
+one batch in flight, which is one entry. It sends a batch that was not committed to the next leader.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 
 from etcray.member.consensus.raft_config import raft_config
 from etcray.protocol.tuning import DEFAULT_TUNING
-from etcray.raft.errors import NotLeaderError, ProposalDroppedError
+from etcray.raft.errors import NotLeaderError
 from etcray.raft.events import EventKind, RaftEvent, Role
 from etcray.raft.messages import Message
 from etcray.raft.ready import Ready
@@ -42,7 +42,8 @@ TRACE_ROUND_TRIPS: Final = 3
 VALUE: Final = b"write".ljust(256, b".")
 
 
-class _Proposal(NamedTuple):
+class _Batch(NamedTuple):
+    index: Index
     at: float
     writes: int
 
@@ -112,7 +113,7 @@ class TimedRun(CheckedCluster):
         self._fault_at = -inf
         self._has_served = False
         self._unproposed = 0
-        self._proposals: dict[Index, _Proposal] = {}
+        self._batch: _Batch | None = None
         self._round_trip = 2 * (scenario.path.delay + scenario.path.jitter) + scenario.sync_seconds
 
     def run(self) -> None:
@@ -174,18 +175,17 @@ class TimedRun(CheckedCluster):
                 self.failover.observe(self.now, event)
             if event.kind is EventKind.ROLE and event.role is Role.LEADER and event.term > self._term:
                 self._follow(member.id, event.term)
-        if member.id == self._leader:
-            for entry in ready.committed:
-                if entry.term == self._term and (proposal := self._proposals.pop(entry.index, None)):
-                    self._acknowledge(proposal)
+        batch = self._batch if member.id == self._leader else None
+        if batch and any((one.index, one.term) == (batch.index, self._term) for one in ready.committed):
+            self._acknowledge(batch)
 
     def _follow(self, leader: MemberId, term: Term) -> None:
         self._leader, self._term = leader, term
         self.elections += 1
         self._has_served = False
         self.recording.note(self.now, ELECTION, f"{name_of(leader)} leads term {term}")
-        self._unproposed += sum(proposal.writes for proposal in self._proposals.values())
-        self._proposals.clear()
+        self._unproposed += self._batch.writes if self._batch else 0
+        self._batch = None
         self._agenda.at(self.now, self._offer)
         if (failover := self.failover) is not None and failover.elected_at == self.now:
             self._trace((failover.first_campaign_at or self.now) - TRACE_MARGIN_SECONDS, TRACE_MARGIN_SECONDS)
@@ -205,26 +205,28 @@ class TimedRun(CheckedCluster):
 
     def _offer(self) -> None:
         process = self._links.processes[self._leader]
-        if self._unproposed and process.is_running:
+        if self._unproposed and self._batch is None and process.is_running:
             process.step(self._propose, process.member)
 
     def _propose(self, leader: Member) -> None:
         try:
             index = leader.raft.propose(VALUE, self.now)
-        except (NotLeaderError, ProposalDroppedError):
+        except NotLeaderError:
             return
-        self._proposals[index] = _Proposal(self.now, self._unproposed)
+        self._batch = _Batch(index, self.now, self._unproposed)
         self._unproposed = 0
         leader.perform()
 
-    def _acknowledge(self, proposal: _Proposal) -> None:
-        latency = self.now - proposal.at
-        self._has_served = proposal.at >= self._fault_at
-        self.latencies_us[round(latency * 1e6)] += proposal.writes
-        self.acknowledged.append((self.now, proposal.writes, latency))
+    def _acknowledge(self, batch: _Batch) -> None:
+        latency = self.now - batch.at
+        self._has_served = batch.at >= self._fault_at
+        self.latencies_us[round(latency * 1e6)] += batch.writes
+        self.acknowledged.append((self.now, batch.writes, latency))
         assert self.waiting_since is not None, "a write was acknowledged that did not wait"
         self.longest_pause = max(self.longest_pause, self.now - self.waiting_since)
-        self.waiting_since = self.now if self._proposals or self._unproposed else None
+        self.waiting_since = self.now if self._unproposed else None
+        self._batch = None
+        self._agenda.at(self.now, self._offer)
 
     # --- the fault ----------------------------------------------------------------------------
 

@@ -77,9 +77,10 @@ def test_a_commit_waits_for_the_slowest_member_of_the_quorum(members):
     assert sample.latency_ms["p50"] == pytest.approx(expected, rel=0.03)
 
 
-def test_a_write_costs_an_append_and_a_response_for_each_follower_of_a_quorum():
+def test_an_entry_costs_an_append_and_a_response_for_each_follower_of_a_quorum():
     sample = sample_of(members=5, fault="none", rate=200, seconds=0.5, transport="direct")
-    assert sample.figures[MESSAGES_PER_REQUEST] == pytest.approx(4, rel=0.1)
+    messages = sample.figures[MESSAGES_PER_REQUEST] * sample.requests
+    assert messages / sample.log_entries == pytest.approx(4, rel=0.1)
 
 
 @pytest.mark.slow
