@@ -34,7 +34,7 @@ class CheckedCluster(Cluster):
 
     def join(self, member: int) -> Member:
         one = super().join(member)
-        self.recording.note_role(self.now and self.moment(), one.raft.state, "")
+        self.recording.note_role(self.moment(), one.raft.state, "")
         return one
 
     def observe(self, member: Member, ready: Ready) -> None:

@@ -65,12 +65,14 @@ class SafetyChecker:
         if self._leaders.get(term) == member.id:
             return
         assert self._leaders.setdefault(term, member.id) == member.id, (
-            f"Election Safety: {member.id} and {self._leaders[term]} both lead term {term}"
+            f"Election Safety: member{member.id} and member{self._leaders[term]} both lead term {term}"
         )
         counts_by = member.raft.state.membership
-        assert member.id in counts_by.voters, f"Membership: {member.id} leads term {term}, but is no voter"
+        assert member.id in counts_by.voters, (
+            f"Membership: member{member.id} leads term {term}, but is no voter"
+        )
         assert counts_by in [one for _, one in self.memberships[-2:]], (
-            f"Membership: {member.id} leads term {term} by {counts_by}, more than a change behind "
+            f"Membership: member{member.id} leads term {term} by {counts_by}, more than a change behind "
             f"{self.membership}"
         )
         log = member.raft.state.log
@@ -78,7 +80,7 @@ class SafetyChecker:
             assert entry is not None, "nothing is committed at 0"
             # Late votes may elect a member in a term that is over. It need not have what was committed later.
             assert log.term(entry.index) == entry.term or self._applied_in[entry.index] > term, (
-                f"Leader Completeness: {member.id} leads term {term} without the committed "
+                f"Leader Completeness: member{member.id} leads term {term} without the committed "
                 f"{entry.index}/{entry.term}"
             )
 
@@ -93,20 +95,22 @@ class SafetyChecker:
                     f"Log Matching: {entry} is seen, but not durable"
                 )
             previous = member.raft.state.log.term(Index(entry.index - 1))
-            assert previous is not None, f"Log Matching: {member.id} has {entry.index} but nothing before it"
+            assert previous is not None, (
+                f"Log Matching: member{member.id} has {entry.index} but nothing before it"
+            )
             found = (entry.kind, entry.data, previous)
             assert self._entries.setdefault((entry.index, entry.term), found) == found, (
-                f"Log Matching: {member.id} has another {entry.index}/{entry.term} than somebody else"
+                f"Log Matching: member{member.id} has another {entry.index}/{entry.term} than somebody else"
             )
 
     def _check_applied(self, member: Member, entry: Entry) -> None:
         """State Machine Safety (5.4.3), and that what is committed is durable on a majority."""
         assert member.disk.holds(entry), (
-            f"Durability: {member.id} applies {entry.index}, which it may still lose"
+            f"Durability: member{member.id} applies {entry.index}, which it may still lose"
         )
         if entry.index < len(self.committed):
             assert self.committed[entry.index] == entry, (
-                f"State Machine Safety: {member.id} applies {entry.index}/{entry.term}, "
+                f"State Machine Safety: member{member.id} applies {entry.index}/{entry.term}, "
                 f"others {self.committed[entry.index]}"
             )
             return
@@ -139,7 +143,7 @@ class SafetyChecker:
         terms = [term for owner, term, one in self._reads if owner == member.id and one == token]
         lowest = self._reads.pop((member.id, max(terms), token))
         assert index >= lowest, (
-            f"Linearizable Reads: {member.id} reads at {index}, {lowest} was committed before"
+            f"Linearizable Reads: member{member.id} reads at {index}, {lowest} was committed before"
         )
         self.reads_answered += 1
 
@@ -155,9 +159,9 @@ class SafetyChecker:
         """What a member goes by follows from what it has applied."""
         expected = self.membership_at(member.applied_index)
         assert member.membership == expected, (
-            f"Membership: {member.id} has {member.membership}, {expected} is applied"
+            f"Membership: member{member.id} has {member.membership}, {expected} is applied"
         )
         if not member.unapplied and member.raft.state.installing is None:
             assert member.raft.state.membership == expected, (
-                f"Membership: {member.id} goes by another than {expected}"
+                f"Membership: member{member.id} goes by another than {expected}"
             )

@@ -216,7 +216,7 @@ class Member:
             self.answered.extend((state.token, state.index) for state in ready.read_states)
             self.lost_reads.extend(ready.reads_lost)
             self.snapshots_wanted.extend(ready.snapshots_wanted)
-        raise AssertionError(f"Progress: {self.id} never runs out of effects")
+        raise AssertionError(f"Progress: member{self.id} never runs out of effects")
 
     def apply(self, count: int) -> None:
         """Apply the oldest entries that were handed out."""

@@ -44,14 +44,16 @@ class Invariants:
         assert now.log.base_index >= self._base_index, "the log's first index fell"
         if now.term == self._term:
             assert self._vote in (NOBODY, now.vote), (
-                f"One Vote per Term: {now.member} voted for {self._vote} and {now.vote} in term {now.term}"
+                f"One Vote per Term: member{now.member} votes twice in term {now.term}"
             )
             if self._role is Role.LEADER and now.leading is not None:
                 self._check_leader_delta(now.leading)
 
     def _check_leader_delta(self, leading: Leadership) -> None:
         now = self._state
-        assert now.log.last_index >= self._last_index, f"Leader Append-Only: {now.member} removed entries"
+        assert now.log.last_index >= self._last_index, (
+            f"Leader Append-Only: member{now.member} removed entries"
+        )
         if now.commit > self._commit:
             reached = {peer for peer, one in leading.progress.items() if one.match_index >= now.commit}
             if now.log.stable_index >= now.commit:
@@ -59,7 +61,7 @@ class Invariants:
             voters = now.membership.voters
             holders = len(reached.intersection(voters))
             assert 2 * holders > len(voters), (
-                f"Commit by Majority: {now.member} commits entry {now.commit}, which only {holders} of "
+                f"Commit by Majority: member{now.member} commits entry {now.commit}, which only {holders} of "
                 f"{len(voters)} voters have acknowledged"
             )
         for peer, progress in leading.progress.items():

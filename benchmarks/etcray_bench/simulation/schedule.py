@@ -37,13 +37,13 @@ SHAPES: Final = (
 
 
 class _SteppedCluster(CheckedCluster):
-    """Most steps of a schedule take no time. They are recorded one after the other, for a diagram."""
+    """Most steps of a schedule take no time. So a diagram gets their order, and not their times."""
 
     _recorded = 0
 
     def moment(self) -> float:
         self._recorded += 1
-        return self.now + self._recorded * SHOWN_STEP_SECONDS
+        return self._recorded * SHOWN_STEP_SECONDS
 
 
 class Schedule:
@@ -296,7 +296,7 @@ class Schedule:
         for member in self.current_members():
             applied = member.applied_index
             assert applied == index, (
-                f"Progress: {member.id} applied {applied} after healing, {index} is committed"
+                f"Progress: member{member.id} applied {applied} after healing, {index} is committed"
             )
             self.checker.check_membership(member)
         assert any(one == token for one, _ in leader.answered), "Progress: a read is never answered"
@@ -312,7 +312,9 @@ class Schedule:
         self.cluster.transfer_leadership(leader.id, successor)
         self.cluster.settle()
         now = self.only_leader()
-        assert now.id == successor, f"Progress: {leader.id} handed over to {successor}, but {now.id} leads"
+        assert now.id == successor, (
+            f"Progress: member{leader.id} handed over to {successor}, but {now.id} leads"
+        )
 
     def lose_quorum(self) -> None:
         voters = self.checker.membership.voters
@@ -327,7 +329,7 @@ class Schedule:
             if member.running:
                 leader = member.raft.status().leader
                 assert leader == NOBODY, (
-                    f"Check Quorum: {member.id} names the leader {leader} without a quorum"
+                    f"Check Quorum: member{member.id} names the leader {leader} without a quorum"
                 )
 
     def only_leader(self) -> Member:

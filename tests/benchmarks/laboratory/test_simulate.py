@@ -145,10 +145,11 @@ def test_an_interrupted_run_resumes(tmp_path, monkeypatch):
             raise KeyboardInterrupt
         return simulate(scenario, seed, **options)
 
-    with monkeypatch.context() as patch, pytest.raises(SystemExit, match="130"):
+    with monkeypatch.context() as patch:
         patch.setattr(simulating, "SAVE_SECONDS", -1)
         patch.setattr(seeds, "simulate", interrupted)
-        run_command(tmp_path / "resumed", "fault=kill")
+        with pytest.raises(SystemExit, match="130"):
+            run_command(tmp_path / "resumed", "fault=kill")
     resumed = run_command(tmp_path / "resumed", "fault=kill")
     assert resumed.run_id == 1
     assert samples_of(resumed) == samples_of(run_command(tmp_path / "whole", "fault=kill"))
@@ -181,7 +182,7 @@ def test_the_manuals_bug_in_maybe_commit_is_named_with_its_seed_and_diagram(tmp_
         return done.stdout
 
     story, again, diagram = re.split("To repeat it: |\nIts diagram: ", run("etcray experiment simulate"))
-    assert "FAILED: seed 0 (fault pause) broke a rule. Commit by Majority: 1 commits entry 1" in story
+    assert "FAILED: seed 0 (fault pause) broke a rule. Commit by Majority: member1 commits entry 1" in story
     assert "Commit by Majority" in (tmp_path / diagram.strip()).read_text()
     assert run(again).startswith(story)
     (point,) = read_runs(tmp_path / "etcray-results.duckdb")[0].points
