@@ -16,6 +16,9 @@ Contents
 - A plot's headline is a sentence computed from the samples. Every ratio has a 95 % confidence interval, and
   a difference is stated only if that interval excludes 1. `intervals` has the method.
 - A point with a pause that did not end has no mean and no ratio, only a lower bound.
+- A percentile is left out of a point if one of its repetitions has too few requests for it.
+- A picture of what happened over time shows one repetition of a point, and names it.
+- Every figure, sentence and table of a simulated run says so. It is never compared with a measured run.
 - Tables have every number of the plots. The environment comes last.
 
 The console also compares runs of different files, which no Python process sees together. For that the JSON
@@ -30,6 +33,8 @@ Plots need matplotlib, from the extra `etcray[lab]`. Sentences, tables and compa
     charts        which plots a run gets
     findings      headlines
     timelines     faults, elections, and their effect on throughput
+    lanes         each member's roles and faults, the election, and the windows of close-ups and diagrams
+    raft_findings the sentences about a failover, messages, lag and costs
     pauses        the pause against the election timeout
     saturation    the points that did not keep up with their rate
     cautions      the warnings
@@ -37,6 +42,7 @@ Plots need matplotlib, from the extra `etcray[lab]`. Sentences, tables and compa
     predictions   predictions against measurements
     percentiles   latency distributions from encoded histograms
     plots         draws each kind of plot
+    lane_plots    draws a failover and the messages, with a lane for each member
     drawing       matplotlib, and colours that follow the theme
     contents      the contents of a report; as JSON, the console opens them
     figures       the plots alone, as PDF or SVG

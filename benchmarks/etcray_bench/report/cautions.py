@@ -9,10 +9,10 @@ from typing import Final
 
 from etcray_bench.load import flow
 from etcray_bench.report.lines import in_order, only, varied_in
-from etcray_bench.report.measures import figures_of, lower_bounds
+from etcray_bench.report.measures import P99, figures_of, has_too_few, lower_bounds
 from etcray_bench.report.timelines import faults_of
 from etcray_bench.report.wording import counted, number, settings
-from etcray_bench.results.records import PAUSE, PLACES, PROBE_INTERVAL, Run, Sample
+from etcray_bench.results.records import PAUSE, PLACES, PROBE_INTERVAL, REQUESTS_MIN, Run, Sample
 
 OTHER_CORES_MIN: Final = 0.25
 OTHER_SHARE_MIN: Final = 0.1
@@ -31,7 +31,9 @@ class Caution:
 
 
 def cautions_of(run: Run) -> list[Caution]:
-    checks = (_unended, _without_probes, _busy, _shared_cores, _generator, _failed_requests, _repetitions)
+    """The machine has no effect on a simulation."""
+    of_machines = (_without_probes, _busy, _shared_cores, _generator, _failed_requests, _few_requests)
+    checks = (_unended, *([_simulated] if run.is_simulated else of_machines), _repetitions)
     return [*_saturated(run), *(caution for check in checks if (caution := check(run)))]
 
 
@@ -73,6 +75,23 @@ def _unended(run: Run) -> Caution | None:
         "A pause did not end.",
         f"It lasted at least {number(least)} ms {where}. Such a point has only a lower bound, and is left "
         "out of means, ratios and headlines. Raise --seconds to wait longer.",
+    )
+
+
+def _simulated(run: Run) -> Caution:
+    return Caution(
+        "These figures are simulated.",
+        "Raft ran in virtual time, and each repetition is a seed. CPU time is not modelled, so they show "
+        "what the protocol, the network and the disks cost, and not what a cluster can serve.",
+    )
+
+
+def _few_requests(run: Run) -> Caution | None:
+    if not (where := _where(run, lambda sample: has_too_few([sample], P99))):
+        return None
+    return Caution(
+        "There are too few requests for a p99.",
+        f"Fewer than {REQUESTS_MIN['p99']} were answered {where}, so it is left out. Raise --seconds.",
     )
 
 
@@ -165,4 +184,5 @@ def _repetitions(run: Run) -> Caution | None:
         return None
     count = sum(len(point.samples) == fewest for point in run.points)
     which = "Every point has" if count == len(run.points) else f"{count} of {len(run.points)} points had"
-    return Caution("There are too few repetitions.", f"{which} {consequence}. Use --repetitions 5.")
+    remedy = "Use more seeds" if run.is_simulated else "Use --repetitions 5"
+    return Caution("There are too few repetitions.", f"{which} {consequence}. {remedy}.")

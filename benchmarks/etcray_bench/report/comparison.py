@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from etcray_bench.errors import LaboratoryError
 from etcray_bench.report.cautions import Caution, cautions_of
 from etcray_bench.report.intervals import HIGHER, LOWER, UNCLEAR, UNKNOWN, Contrast, contrast, estimate
 from etcray_bench.report.lines import label
@@ -65,9 +66,15 @@ class Comparison:
 
 
 def compare(before: Sequence[Run], after: Sequence[Run]) -> Comparison:
-    """Points match if experiment and variables are equal."""
+    """Points match if experiment and variables are equal, and both are measured or both simulated. Raises
+    LaboratoryError if one result is all measured and the other all simulated."""
+    if {run.is_simulated for run in before}.isdisjoint(run.is_simulated for run in after):
+        raise LaboratoryError(
+            "one result is simulated and the other measured, so a difference would not be an effect of a "
+            "change: read their reports side by side"
+        )
     first, second = by_key(before), by_key(after)
-    plans = {run.experiment: run.plan for run in after}
+    plans = {_experiment(run): run.plan for run in after}
     rows, unended = [], []
     for key in (key for key in first if key in second):
         old, new = first[key], second[key]
@@ -90,6 +97,10 @@ def compare(before: Sequence[Run], after: Sequence[Run]) -> Comparison:
     )
 
 
+def _experiment(run: Run) -> str:
+    return f"{run.experiment} (simulated)" if run.is_simulated else run.experiment
+
+
 def _side(point: Point, name: str) -> str:
     found = values(point.samples, name)
     return number(estimate(found).value) if found else at_least(point.samples, name)
@@ -101,7 +112,7 @@ def _only_in(points: Mapping[Key, Point], others: Mapping[Key, Point]) -> tuple[
 
 def _cautions(side: str, runs: Sequence[Run], compared: set[str]) -> Iterator[Caution]:
     for run in runs:
-        for caution in cautions_of(run) if run.experiment in compared else ():
+        for caution in cautions_of(run) if _experiment(run) in compared else ():
             yield Caution(f"{side}, {run.experiment}: {caution.title}", caution.text)
 
 
@@ -124,7 +135,7 @@ def _code(before: Run, after: Run) -> str:
 def by_key(runs: Sequence[Run]) -> dict[Key, Point]:
     """The points that have samples; of points that several runs have, the newest one's."""
     return {
-        (run.experiment, canonical(point.variables)): point
+        (_experiment(run), canonical(point.variables)): point
         for run in runs
         for point in run.points
         if point.samples

@@ -22,7 +22,8 @@ DURATIONS: Final = ("seconds", "warmup_seconds")
 def _of(run: Run, point: Point) -> Variables:
     """A file of an earlier release has only the options that the experiment set."""
     stored = point.samples[0].conditions if point.samples else {}
-    stored = {name: value for name, value in stored.items() if name != "hardware"}  # see `environment_of`
+    elsewhere = "seed" if run.is_simulated else "hardware"  # pictures and `environment_of` name these
+    stored = {name: value for name, value in stored.items() if name != elsewhere}
     return stored or {**run.plan.options.get(canonical(point.variables), {}), **point.variables}
 
 
@@ -54,10 +55,13 @@ def sentence(run: Run) -> str:
         name: value for one in run.points for name, value in one.variables.items() if name not in varied
     }
     fixed = only(_fixed(run), [name for name in _named(run) if name not in varied]) | constants
+    each = f"{counted(plan.repetitions, 'repetition')} of {plan.seconds:g} s"
+    each += f" after {plan.warmup_seconds:g} s of warm-up"
+    if run.is_simulated:
+        each = f"{counted(plan.repetitions, 'simulated seed')} of {plan.seconds:g} s of virtual time"
     return (
         f"{run.experiment}, run {run.run_id} of {run.started_at:%Y-%m-%d %H:%M} UTC{state}: "
-        f"{counted(len(run.points), 'point')}, {counted(plan.repetitions, 'repetition')} of "
-        f"{plan.seconds:g} s after {plan.warmup_seconds:g} s of warm-up"
+        f"{counted(len(run.points), 'point')}, {each}"
         f"{f', with {settings(fixed)}' if fixed else ''}"
     )
 

@@ -33,12 +33,13 @@ from etcray_bench.report.measures import (
     better_when,
     counted_in,
     figures_of,
+    has_too_few,
     title_of,
     values,
 )
 from etcray_bench.report.plots import Drawn
 from etcray_bench.report.style import COLOURS
-from etcray_bench.report.wording import change_cells, interval, number
+from etcray_bench.report.wording import TOO_FEW, change_cells, interval, labelled, number
 from etcray_bench.results.records import PLACES, Run, Sample
 from etcray_bench.tables import Table
 
@@ -46,7 +47,7 @@ FORMAT: Final = "etcray experiment report"
 VERSION: Final = 1
 """Fields may be added within a version."""
 FLOW: Final = flow.Flow.__struct_fields__
-PERCENTILES: Final = ("p50", "p99", "p999")
+PERCENTILES: Final = ("latency_ms_p50", "latency_ms_p99", "latency_ms_p999")
 
 Rows = Iterator[tuple[str, ...]]
 
@@ -118,13 +119,17 @@ def _tables(run: Run, charts: Sequence[Chart]) -> list[Table]:
         tables = [performance.table(run), *tables]
     if failover.is_of(run):
         tables = [failover.table(run), *tables]
-    return [table.without_empty_columns() for table in tables if table.rows]
+    return [
+        replace(table.without_empty_columns(), title=labelled(table.title, is_simulated=run.is_simulated))
+        for table in tables
+        if table.rows
+    ]
 
 
 def _measures(run: Run) -> list[Measure]:
     return [
         Measure(
-            point=comparison.name_of(point),
+            point=comparison.name_of(point) + (", simulated" if run.is_simulated else ""),
             measure=name,
             title=title_of(name, point.samples),
             better=better_when(name, run.plan),
@@ -200,7 +205,9 @@ def figure_tables(run: Run) -> list[Table]:
 def _load_rows(samples: Sequence[Sample]) -> Rows:
     if rates := values(samples, THROUGHPUT):
         spread = (*_with_interval(rates), number(min(rates)), number(max(rates)))
-        latencies = (_mean(one.latency_ms.get(share) for one in samples) for share in PERCENTILES)
+        latencies = (
+            TOO_FEW if has_too_few(samples, name) else _mean(values(samples, name)) for name in PERCENTILES
+        )
         failed = f"{sum(sample.failures for sample in samples):,}"
         yield str(len(samples)), *spread, *latencies, failed, saturation.cell_of(samples)
 

@@ -10,6 +10,7 @@ import io
 import re
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 from etcray_bench.errors import LaboratoryError
@@ -18,6 +19,7 @@ from etcray_bench.report.style import COLOURS
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.axis import Axis
+    from matplotlib.figure import Figure
 
 _LIGHT: Final = dict(re.findall(r"--([\w-]+): (#\w+)", COLOURS.partition("@media")[0]))
 _SERIES: Final = [f"series-{number}" for number in range(8)]
@@ -27,6 +29,9 @@ GRID: Final = _LIGHT["grid"]
 MARK: Final = _LIGHT["mark"]
 """The colour of events."""
 VARIABLES: Final = {_LIGHT[name]: f"var(--{name})" for name in (*_SERIES, "ink", "grid", "mark")}
+INCHES: Final = 7.2
+WIDE_INCHES: Final = 11.0
+"""The widths of an ordinary figure, and of one that fills a slide."""
 STYLE: Final = {
     "svg.fonttype": "none",
     "pdf.fonttype": 42,  # publishers refuse Type 3 fonts
@@ -35,7 +40,7 @@ STYLE: Final = {
     "legend.handlelength": 3.2,
     "svg.hashsalt": "etcray",
     "path.simplify": False,  # every point that was measured is in the page
-    "figure.figsize": (7.2, 3.4),
+    "figure.figsize": (INCHES, 3.4),
     "figure.constrained_layout.use": True,
     "font.size": 10,
     "text.color": INK,
@@ -59,8 +64,8 @@ STYLE: Final = {
     "axes.formatter.use_mathtext": False,
     "axes.unicode_minus": False,
 }
-LEGEND_CHARACTERS: Final = 110
-"""About the number of characters that fit across a figure."""
+LEGEND_CHARACTERS: Final = 104
+"""About the number of characters that fit across an ordinary figure."""
 LEGEND_HANDLE_CHARACTERS: Final = 11
 
 _OWN_IDS: Final = re.compile(
@@ -79,10 +84,18 @@ def style() -> Generator[None]:
         yield
 
 
-def new_axes() -> Axes:
+def new_figure() -> Figure:
     from matplotlib.figure import Figure
 
-    return Figure().add_subplot()
+    return Figure()
+
+
+def width_of(axes: Axes) -> float:
+    """About how wide the axes are, relative to the only axes of an ordinary figure."""
+    figure, place = axes.get_figure(root=True), axes.get_subplotspec()
+    assert figure is not None
+    assert place is not None
+    return float(figure.get_figwidth() / INCHES / place.get_geometry()[1])
 
 
 def heighten(axes: Axes, inches: float) -> None:
@@ -92,15 +105,32 @@ def heighten(axes: Axes, inches: float) -> None:
     axes.figure.set_figheight(axes.figure.get_figheight() + inches)
 
 
-def legend(axes: Axes, *, last: Sequence[str]) -> None:
+def legend(figure: Figure, *, last: Sequence[str]) -> None:
     """Above the axes, where it hides nothing. Each label appears once; those in `last` at the end."""
-    handles, labels = axes.get_legend_handles_labels()
-    entries = dict(sorted(zip(labels, handles, strict=True), key=lambda entry: entry[0] in last))
+    found = [axes.get_legend_handles_labels() for axes in figure.axes]
+    pairs = [pair for handles, labels in found for pair in zip(labels, handles, strict=True)]
+    entries = dict(sorted(pairs, key=lambda entry: entry[0] in last))
     if entries:
-        fitting = LEGEND_CHARACTERS // (max(map(len, entries)) + LEGEND_HANDLE_CHARACTERS)
-        columns = max(1, min(len(entries), fitting))
-        axes.figure.legend(list(entries.values()), list(entries), loc="outside upper left", ncols=columns)
-        heighten(axes, 0.2 * ((len(entries) - 1) // columns))
+        columns = _legend_columns(list(entries), LEGEND_CHARACTERS * figure.get_figwidth() / INCHES)
+        figure.legend(list(entries.values()), list(entries), loc="outside upper left", ncols=columns)
+        heighten(figure.axes[0], 0.2 * ((len(entries) - 1) // columns))
+
+
+def _legend_columns(labels: Sequence[str], characters: float) -> int:
+    """The most columns that fit. matplotlib fills one after the other, the longer ones first."""
+    for columns in range(len(labels), 1, -1):
+        rows, longer = divmod(len(labels), columns)
+        edges = [rows * at + min(at, longer) for at in range(columns + 1)]
+        widths = (max(map(len, labels[begin:end])) for begin, end in pairwise(edges))
+        if sum(widths) + columns * LEGEND_HANDLE_CHARACTERS <= characters:
+            return columns
+    return 1
+
+
+def footer(figure: Figure, text: str) -> None:
+    """A line under the figure, which stays with it on a slide."""
+    if text:
+        figure.supxlabel(text, x=0.995, ha="right", fontsize=9, fontstyle="italic")
 
 
 def plain_numbers(axis: Axis) -> None:
@@ -110,10 +140,10 @@ def plain_numbers(axis: Axis) -> None:
     axis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,.10g}"))
 
 
-def to_svg(axes: Axes, description: str) -> str:
+def to_svg(figure: Figure, description: str) -> str:
     """The figure as an inline SVG element."""
     text = io.StringIO()
-    axes.figure.savefig(text, format="svg", transparent=True, metadata={"Date": None, "Creator": None})  # type: ignore[union-attr]
+    figure.savefig(text, format="svg", transparent=True, metadata={"Date": None, "Creator": None})
     svg = text.getvalue()
     svg = svg[svg.index("<svg") :]
     for colour, variable in VARIABLES.items():

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Sequence
+import textwrap
+from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.report import drawing, plots
-from etcray_bench.report.charts import Chart, charts_of
-from etcray_bench.report.wording import settings
-from etcray_bench.results.records import Run
+from etcray_bench.report import drawing, lane_plots, plots
+from etcray_bench.report.charts import charts_of
+from etcray_bench.results.records import Run, Sample
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
 
 SUFFIXES: Final = (".pdf", ".svg")
 TITLE: Final = "etcray laboratory"
+TITLE_CHARACTERS_MAX: Final = 130
 
 
 def files_of(runs: Sequence[Run], target: Path) -> dict[Path, bytes]:
@@ -24,29 +28,35 @@ def files_of(runs: Sequence[Run], target: Path) -> dict[Path, bytes]:
     if not charts:
         raise LaboratoryError("there is nothing to plot, because no point has a result")
     with drawing.style():
+        figures = (plots.figure_of(chart, is_alone=True)[0] for chart in charts)
         if target.suffix.lower() == ".pdf":
-            return {target: _pdf(charts)}
+            return {target: _pdf(figures)}
         paths = [target, *(target.with_stem(f"{target.stem}-{n}") for n in range(2, len(charts) + 1))]
-        return dict(zip(paths, map(_svg, charts), strict=True))
+        return dict(zip(paths, map(_svg, figures), strict=True))
 
 
-def _figure(chart: Chart) -> Any:
-    axes, _ = plots.axes_of(chart)
-    axes.set_title(settings(chart.panel.common), fontsize=9, loc="right")
-    return axes.figure
+def write_diagram(sample: Sample, path: Path, title: str) -> None:
+    """Write the diagram of a simulated sample's messages, as PDF or else as SVG. Raises
+    LaboratoryError."""
+    with drawing.style():
+        figure = drawing.new_figure()
+        lane_plots.diagram(figure, sample)
+        figure.axes[0].set_title(textwrap.fill(title, TITLE_CHARACTERS_MAX), loc="left", fontsize=10)
+        plots.finish(figure, "", is_simulated=True)
+        path.write_bytes(_pdf([figure]) if path.suffix.lower() == ".pdf" else _svg(figure))
 
 
-def _pdf(charts: Sequence[Chart]) -> bytes:
+def _pdf(figures: Iterable[Figure]) -> bytes:
     from matplotlib.backends.backend_pdf import PdfPages
 
     file = io.BytesIO()
     with PdfPages(file, metadata={"Title": TITLE, "CreationDate": None}) as pages:
-        for chart in charts:
-            _figure(chart).savefig(pages, format="pdf")
+        for figure in figures:
+            figure.savefig(pages, format="pdf")
     return file.getvalue()
 
 
-def _svg(chart: Chart) -> bytes:
+def _svg(figure: Figure) -> bytes:
     file = io.BytesIO()
-    _figure(chart).savefig(file, format="svg", metadata={"Title": TITLE, "Date": None, "Creator": None})
+    figure.savefig(file, format="svg", metadata={"Title": TITLE, "Date": None, "Creator": None})
     return file.getvalue()

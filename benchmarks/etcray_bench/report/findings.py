@@ -16,7 +16,15 @@ from etcray_bench.experiments.experiment import Plot
 from etcray_bench.load import flow
 from etcray_bench.report.intervals import HIGHER, LOWER, UNCLEAR, UNKNOWN, Contrast, contrast, estimate
 from etcray_bench.report.lines import Line, Mark, Panel, are_numbers
-from etcray_bench.report.measures import P50, THROUGHPUT, Quantity, counted_in, title_of, values
+from etcray_bench.report.measures import (
+    P50,
+    THROUGHPUT,
+    Quantity,
+    counted_in,
+    repetition_in,
+    title_of,
+    values,
+)
 from etcray_bench.report.wording import (
     counted,
     interval,
@@ -230,7 +238,7 @@ def distribution(panel: Panel, plot: Plot) -> Finding:
     found, quantity = across(panel, plot), quantity_of(plot)
     extremes = [
         sentence(
-            f"the median of {counted(len(mark.values), 'repetition')} is "
+            f"the median of {counted(len(mark.values), repetition_in(mark.samples))} is "
             f"{quantity.amount(median(mark.values))} and the maximum {quantity.amount(max(mark.values))}",
             mark.variables,
         )

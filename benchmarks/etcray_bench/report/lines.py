@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Final
 
 from etcray_bench.experiments.experiment import Plot, shown
 from etcray_bench.report import saturation
 from etcray_bench.report.intervals import Estimate, estimate
 from etcray_bench.report.measures import THROUGHPUT, lower_bounds, values
 from etcray_bench.results.records import Point, Prediction, Run, Sample, Value, Variables
+
+OF_ONE_SAMPLE: Final = ("roles", "messages", "lag")
+"""These kinds of plot draw what happened within a sample, so their marks need no values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +85,16 @@ class Panel:
     def marks(self) -> list[Mark]:
         return [mark for line in self.lines for mark in line.marks]
 
+    def in_measure(self, name: str) -> Panel:
+        """The same points in another measure. A line that lacks it stays, so that colours do not shift."""
+
+        def marks(line: Line) -> tuple[Mark, ...]:
+            return tuple(
+                replace(one, values=found) for one in line.marks if (found := values(one.samples, name))
+            )
+
+        return Panel(self.common, tuple(Line(line.name, marks(line)) for line in self.lines), self.xs)
+
 
 def panels(run: Run, plot: Plot) -> list[Panel]:
     """One panel for each combination of the varied variables that the plot does not name."""
@@ -89,7 +103,8 @@ def panels(run: Run, plot: Plot) -> list[Panel]:
     in_lines = [name for name in plot.lines if name in varied]
     found: dict[tuple[Value | None, ...], dict[tuple[Value | None, ...], list[Mark]]] = {}
     for point in in_order(run):
-        if measured := values(point.samples, plot.y):
+        measured = values(point.samples, plot.y)
+        if measured or (plot.kind in OF_ONE_SAMPLE and point.samples):
             variables = point.variables
             mark = Mark(variables.get(plot.x, ""), only(variables, varied), measured, point.samples)
             lines = found.setdefault(tuple(map(variables.get, apart)), {})

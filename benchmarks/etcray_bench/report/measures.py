@@ -5,17 +5,28 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from statistics import fmean
 from typing import Final
 
 from etcray_bench.load import flow
 from etcray_bench.report.intervals import HIGHER, LOWER
 from etcray_bench.report.wording import number
+from etcray_bench.results import records
 from etcray_bench.results.records import AT_LEAST, PAUSE, Plan, Sample
 
 THROUGHPUT: Final = "requests_per_second"
 P50: Final = "latency_ms_p50"
 P99: Final = "latency_ms_p99"
 STANDARD: Final = (THROUGHPUT, P50, P99)
+COSTS: Final = (
+    records.MESSAGES_PER_REQUEST,
+    records.RAY_CALLS_PER_REQUEST,
+    records.BYTES_PER_REQUEST,
+    records.SYNCS_PER_REQUEST,
+)
+LAG: Final = "follower_lag_entries"
+"""The lag of whichever follower is furthest behind, averaged over the time of a sample."""
+ELECTION_MS: Final = "election_ms"
 MACHINE: Final = "machine."
 """Figures with this prefix describe the conditions of a sample; they are not measures."""
 
@@ -23,6 +34,15 @@ _NAMES: Final = {
     THROUGHPUT: ("throughput", "requests per second"),
     P50: ("median latency", "ms"),
     P99: ("p99 latency", "ms"),
+    records.MESSAGES_PER_REQUEST: ("the number of Raft messages per request", ""),
+    records.RAY_CALLS_PER_REQUEST: ("the number of Ray calls per request", ""),
+    records.BYTES_PER_REQUEST: ("the number of bytes per request", ""),
+    records.SYNCS_PER_REQUEST: ("the number of syncs per request", ""),
+    LAG: ("the slowest follower's mean lag", "entries"),
+    ELECTION_MS: ("the time to elect a leader", "ms"),
+    "voting_ms": ("the time from the first campaign to a leader", "ms"),
+    "split_vote_share": ("the share of split votes", ""),
+    "elections": ("the number of elections", ""),
     "pause_ms": ("the longest pause", "ms"),
     "put_pause_ms": ("the longest pause of puts", "ms"),
     "value_mib_per_second": ("the data rate", "MiB per second"),
@@ -40,7 +60,7 @@ _NAMES: Final = {
     "answer_ms": ("query time", "ms"),
     "bytes_per_watcher": ("memory per watcher", "bytes"),
 }
-_COSTS: Final = frozenset(
+_COST_WORDS: Final = frozenset(
     ("latency", "pause", "ms", "us", "seconds", "resident", "mib", "bytes", "failed", "failures", "errors")
 )
 
@@ -68,6 +88,11 @@ def counted_in(samples: Iterable[Sample]) -> str:
     return "requests or deliveries" if False in watches else "deliveries"
 
 
+def repetition_in(samples: Iterable[Sample]) -> str:
+    """The word for one of these samples."""
+    return "seed" if any(one.system == records.SIMULATED for one in samples) else "repetition"
+
+
 def title_of(name: str, samples: Iterable[Sample] = ()) -> str:
     """The measure's title for an axis or a table."""
     if name == THROUGHPUT:
@@ -75,7 +100,7 @@ def title_of(name: str, samples: Iterable[Sample] = ()) -> str:
     if name not in _NAMES:
         return name
     subject, unit = _NAMES[name]
-    return f"{subject.removeprefix('the ')}, {unit}".removesuffix(", ")
+    return f"{subject.removeprefix('the ').removeprefix('number of ')}, {unit}".removesuffix(", ")
 
 
 def better_when(name: str, plan: Plan) -> str:
@@ -86,7 +111,7 @@ def better_when(name: str, plan: Plan) -> str:
     words = set(name.split("_"))
     if "per_second" in name and not words & {"failed", "failures", "errors"}:
         return HIGHER
-    return LOWER if words & _COSTS else ""
+    return LOWER if words & _COST_WORDS or name in COSTS else ""
 
 
 def measure(sample: Sample, name: str) -> float | None:
@@ -95,14 +120,30 @@ def measure(sample: Sample, name: str) -> float | None:
         value: float | None = sample.figures[name]
     elif name == THROUGHPUT:
         value = sample.requests_per_second if sample.requests or sample.failures or sample.series else None
+    elif name == LAG:
+        value = _mean_lag(sample)
     else:
-        value = sample.latency_ms.get(name.removeprefix("latency_ms_"))
+        value = sample.percentile_ms(name.removeprefix("latency_ms_"))
     return value if value is not None and math.isfinite(value) else None
 
 
+def _mean_lag(sample: Sample) -> float | None:
+    worst: dict[float, int] = {}
+    for one in sample.lag:
+        worst[one.at_seconds] = max(worst.get(one.at_seconds, 0), one.entries)
+    return fmean(worst.values()) if worst else None
+
+
+def has_too_few(samples: Iterable[Sample], name: str) -> bool:
+    """Whether a repetition had too few requests for this percentile of the latency."""
+    share = name.removeprefix("latency_ms_")
+    return any(share in one.latency_ms and one.percentile_ms(share) is None for one in samples)
+
+
 def values(samples: Sequence[Sample], name: str) -> tuple[float, ...]:
-    """The values of one point. It has none if a pause did not end: the others' mean would be too low."""
-    if lower_bounds(samples, name):
+    """The values of one point. It has none if a pause did not end, or a repetition was too slow to have
+    enough requests for a percentile: the others' mean would be too low."""
+    if lower_bounds(samples, name) or has_too_few(samples, name):
         return ()
     return tuple(value for sample in samples if (value := measure(sample, name)) is not None)
 
@@ -121,7 +162,9 @@ def at_least(samples: Sequence[Sample], name: str, scale: float = 1.0) -> str:
 
 
 def measured_in(samples: Sequence[Sample], names: Iterable[str]) -> list[str]:
-    return [name for name in names if values(samples, name) or lower_bounds(samples, name)]
+    return [
+        name for name in names if any(values([one], name) or lower_bounds([one], name) for one in samples)
+    ]
 
 
 def figures_of(samples: Iterable[Sample]) -> list[str]:

@@ -46,16 +46,17 @@ def _page(title: str, body: str) -> str:
 
 def _section(run: RunReport) -> str:
     figures = "".join(
-        f"<figure><h3>{escape(drawn.title)}</h3>{_paragraphs(drawn.details, 'detail')}"
-        f"{drawn.svg}{_faint(drawn.note)}</figure>"
+        f"<figure{' class=whole' if drawn.is_wide else ''}>{drawn.svg}<h3>{escape(drawn.title)}</h3>"
+        f"{_paragraphs(drawn.details, 'detail')}{_faint(drawn.note)}</figure>"
         for drawn in run.plots
     )
     environment = Table("Environment", ("", ""), list(run.environment.items()), 2)
     return (
         f'<section id="run-{run.id}"><h2>{escape(run.question)}</h2>'
         f"{_warnings(run.warnings)}{_paragraphs(run.failures, 'bad')}"
-        f"{_faint(run.conditions)}{_faint(run.caption)}{_paragraphs(run.headlines, 'headline')}"
-        f'<div class="plots">{figures}</div>{"".join(map(_table, (*run.tables, environment)))}</section>'
+        f"{_faint(run.conditions)}{_faint(run.caption)}"
+        f'<div class="plots">{figures}</div>{_paragraphs(run.headlines, "headline")}'
+        f"{''.join(map(_table, (*run.tables, environment)))}</section>"
     )
 
 

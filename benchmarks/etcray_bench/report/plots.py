@@ -5,23 +5,35 @@ from __future__ import annotations
 import math
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import pairwise
+from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
 from etcray.support.quantities import OFF
 from etcray_bench.experiments.experiment import Plot, shown
 from etcray_bench.load import flow
-from etcray_bench.report import drawing, percentiles, timelines
+from etcray_bench.report import drawing, lane_plots, lanes, percentiles, raft_findings, timelines
 from etcray_bench.report.charts import RATE, Chart
 from etcray_bench.report.intervals import Estimate, contrast, estimate
 from etcray_bench.report.lines import Line, Mark, Panel, Predicted, Unended, are_numbers
-from etcray_bench.report.measures import P50, P99, THROUGHPUT, Quantity, counted_in, title_of, values
-from etcray_bench.report.wording import interval, number, sentence
+from etcray_bench.report.measures import (
+    P50,
+    P99,
+    THROUGHPUT,
+    Quantity,
+    counted_in,
+    repetition_in,
+    title_of,
+    values,
+)
+from etcray_bench.report.wording import SIMULATION, interval, number, sentence, settings
 from etcray_bench.results.records import ELECTION, Sample, Value
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.axis import Axis
+    from matplotlib.figure import Figure
 
 REACH_MAX: Final = 1.7
 """Ideal lines and intervals are cut off at this multiple of the data's extreme, so the data fills the
@@ -55,10 +67,18 @@ LABELLED_BARS_MAX: Final = 14
 HEAT_OPACITY: Final = (0.04, 0.62)
 """The opacity of the lowest and the highest cell. Text stays readable on both, in both themes."""
 HEAT_COLUMNS_WITH_INTERVALS: Final = 6
-TIMELINE_STEPS_MAX: Final = 400
+DOTS_MAX: Final = 50
+"""The repetitions of a point get no dots if they are more."""
+DODGE_SHARE: Final = 0.013
+"""The lines of a plot are this share of its width apart, so that their whiskers do not hide each other."""
+NAMED_FOLLOWERS_MAX: Final = 6
+GAP_STEPS: Final = 3
+LAG_AXIS_MIN: Final = 8
+"""The axis reaches this far, so that the entries in flight to a healthy follower look small."""
+OTHERS: Final = "other followers"
 PREDICTED: Final = "predicted"
 EXTRAPOLATED: Final = "predicted, extrapolated"
-WHISKERS: Final = "whiskers: 95 % CI; dots: repetitions"
+WHISKERS: Final = "whiskers: 95 % CI"
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,26 +92,47 @@ class Drawn:
     note: str
     """Explains marks. It may be empty."""
     svg: str
+    is_wide: bool
+    """It needs the whole width of a page."""
 
 
 def draw(chart: Chart) -> Drawn:
     """Raises LaboratoryError without matplotlib."""
     title, *details = chart.finding.sentences
     with drawing.style():
-        axes, key = axes_of(chart)
-        svg = drawing.to_svg(axes, title)
+        figure, key = figure_of(chart)
+        svg = drawing.to_svg(figure, title)
     notes = [key] if key else []
     if chart.omitted:
         notes.append(f"{chart.omitted} more plots of this kind are omitted; the tables have every point")
-    return Drawn(title, details, " ".join(map(sentence, notes)), svg)
+    return Drawn(
+        title, details, " ".join(map(sentence, notes)), svg, bool(figure.get_figwidth() > drawing.INCHES)
+    )
 
 
-def axes_of(chart: Chart) -> tuple[Axes, str]:
-    """Call it within `drawing.style`. The text explains marks that the axes and the legend do not."""
-    axes = drawing.new_axes()
-    key = KINDS[chart.plot.kind](axes, chart.panel, chart.plot)
-    drawing.legend(axes, last=(PREDICTED, EXTRAPOLATED, ELECTION, *map(SATURATED.format, RINGS)))
-    return axes, key
+def figure_of(chart: Chart, *, is_alone: bool = False) -> tuple[Figure, str]:
+    """Call it within `drawing.style`. The text explains marks that the axes and the legend do not. A figure
+    that `is_alone` has no headline, so its footer names the settings."""
+    figure, panel, plot = drawing.new_figure(), chart.panel, chart.plot
+    parts = [settings(panel.common)] if is_alone else []
+    if plot.kind in KINDS:
+        key = KINDS[plot.kind](figure.add_subplot(), panel, plot)
+    elif plot.kind in GRIDS:
+        key = GRIDS[plot.kind](figure, panel, plot)
+    else:
+        choose, draw_lanes = LANES[plot.kind]
+        sample = choose(panel.marks[0].samples)
+        assert sample is not None
+        key = draw_lanes(figure, sample)
+        parts.append(timelines.name_of(sample, panel.marks[0].samples))
+    finish(figure, ", ".join(filter(None, parts)), is_simulated=chart.is_simulated)
+    return figure, key
+
+
+def finish(figure: Figure, subject: str, *, is_simulated: bool) -> None:
+    """Add the legend and the footer."""
+    drawing.legend(figure, last=(PREDICTED, EXTRAPOLATED, ELECTION, OTHERS, *map(SATURATED.format, RINGS)))
+    drawing.footer(figure, ". ".join(filter(None, (subject, SIMULATION if is_simulated else ""))))
 
 
 def _of_line(place: int, line: Line) -> dict[str, Any]:
@@ -139,8 +180,12 @@ def _whiskers(axes: Axes, xs: Sequence[float], found: Sequence[Estimate], colour
         axes.plot(places * 2, lows + highs, "_", color=colour, markersize=6)
 
 
+def _has_dots(marks: Sequence[Mark]) -> bool:
+    return 1 < max((len(mark.values) for mark in marks), default=0) <= DOTS_MAX
+
+
 def _repetitions(axes: Axes, xs: Sequence[float], line: Line, colour: str) -> None:
-    if all(len(mark.values) == 1 for mark in line.marks):
+    if not _has_dots(line.marks):
         return
     dots = [(x, value) for x, mark in zip(xs, line.marks, strict=True) for value in mark.values]
     axes.plot(*zip(*dots, strict=True), "o", color=colour, markersize=4, markeredgewidth=0, alpha=0.45)
@@ -174,7 +219,7 @@ def _scale_x(axes: Axes, xs: Sequence[float], label: str) -> None:
     if _needs_logarithm(xs):
         axes.set_xscale("log", base=2)
         places = [math.log(x) for x in xs]
-    digit, free_below = (places[-1] - places[0]) / AXIS_DIGITS, math.inf
+    digit, free_below = (places[-1] - places[0]) / (AXIS_DIGITS * drawing.width_of(axes) ** 1.2), math.inf
     labels = [f"{x:,.10g}" for x in xs]
     for at in reversed(range(len(xs))):
         half = digit * (len(labels[at]) + 0.5) / 2
@@ -220,6 +265,8 @@ def _bounds(panel: Panel) -> list[float]:
 def _key(panel: Panel, *, has_ideal: bool = False) -> str:
     """Explains only the marks that are drawn."""
     marks = [WHISKERS] if _bounds(panel) else []
+    if _has_dots(panel.marks):
+        marks.append(f"dots: {repetition_in(panel.samples)}s")
     if has_ideal:
         marks.append("thin dotted lines: ideal")
     return "; ".join(marks)
@@ -227,7 +274,7 @@ def _key(panel: Panel, *, has_ideal: bool = False) -> str:
 
 def _name_columns(axes: Axes, xs: Sequence[Value], plot: Plot) -> None:
     labels = [shown(x) for x in xs]
-    is_crowded = max(map(len, labels)) * len(labels) > LABEL_CHARACTERS_MAX
+    is_crowded = max(map(len, labels)) * len(labels) > LABEL_CHARACTERS_MAX * drawing.width_of(axes)
     how: dict[str, Any] = {"rotation": 35, "ha": "right", "rotation_mode": "anchor"} if is_crowded else {}
     axes.set_xticks(range(len(xs)), labels, **how)
     axes.set_xlabel(plot.x_label)
@@ -242,12 +289,15 @@ def scaling(axes: Axes, panel: Panel, plot: Plot) -> str:
         return bars(axes, panel, plot)
     beyond, has_ideal = _bounds(panel), False
     for place, line in enumerate(panel.lines):
+        if not line.marks:
+            continue
         xs, colour = [float(mark.x) for mark in line.marks], f"C{place}"
+        ideal, xs = _ideal(plot.ideal, xs, line.marks[0].middle), _dodged(axes, panel, place, xs)
         axes.plot(xs, [mark.middle for mark in line.marks], marker=_marker(place), **_of_line(place, line))
-        _ring_saturated(axes, ((mark, float(mark.x), mark.middle) for mark in line.marks))
+        _ring_saturated(axes, ((mark, x, mark.middle) for x, mark in zip(xs, line.marks, strict=True)))
         _whiskers(axes, xs, [mark.estimate for mark in line.marks], colour, f"interval-{place}")
         _repetitions(axes, xs, line, colour)
-        if ideal := _ideal(plot.ideal, xs, line.marks[0].middle):
+        if ideal:
             axes.plot(xs, ideal, linestyle=":", linewidth=1.0, color=colour, gid=f"ideal-{place}")
             beyond, has_ideal = [*beyond, *ideal], True
         if line.predicted:
@@ -261,6 +311,17 @@ def scaling(axes: Axes, panel: Panel, plot: Plot) -> str:
     _scale_x(axes, [float(x) for x in panel.xs], plot.x_label)
     _scale_y(axes, plot.y_label, _data(panel), beyond)
     return _key(panel, has_ideal=has_ideal)
+
+
+def _dodged(axes: Axes, panel: Panel, place: int, xs: list[float]) -> list[float]:
+    """Where the line's marks are drawn: a little to the side, if there are whiskers."""
+    if not _bounds(panel):
+        return xs
+    every = [float(x) for x in panel.xs]
+    share = DODGE_SHARE / drawing.width_of(axes) ** 0.5 * (place - (len(panel.lines) - 1) / 2)
+    if _needs_logarithm(every):
+        return [x * (max(every) / min(every)) ** share for x in xs]
+    return [x + share * (max(every) - min(every) or 1) for x in xs]
 
 
 def _ideal(kind: str, xs: Sequence[float], first: float) -> list[float]:
@@ -298,7 +359,7 @@ def _draw_bars(
     _whiskers(axes, xs, found, drawing.INK, f"interval-{place}")
     for bar, x, one in zip(drawn, xs, found, strict=True):
         bar.set_gid(f"bar-{place}-{shown(panel.xs[round(x)])}")
-        if len(panel.xs) * len(panel.lines) <= LABELLED_BARS_MAX:
+        if len(panel.xs) * len(panel.lines) <= LABELLED_BARS_MAX * drawing.width_of(axes):
             _annotate(axes, number(one.value), (x, one.value), (-4, 2), ha="right")
 
 
@@ -388,7 +449,9 @@ def tradeoff(axes: Axes, panel: Panel, plot: Plot) -> str:
             how["fillstyle"] = "full" if name == P50 else "none"
             joined = [(rate, latency) for mark, rate, latency in timed if mark.x != OFF]
             label = f"{line.name} {share}".strip()
-            axes.plot(*zip(*joined, strict=True), linestyle=style, label=label, gid=f"{share}-{place}", **how)
+            if timed:
+                places = zip(*joined, strict=True)
+                axes.plot(*places, linestyle=style, label=label, gid=f"{share}-{place}", **how)
             if name == P50:
                 _label_loads(axes, timed, plot, how)
     _scale_throughput(axes, panel)
@@ -439,7 +502,7 @@ def latency_percentiles(axes: Axes, panel: Panel, plot: Plot) -> str:
     ticks = [share for share in NINES if (1 - share) * 1.1 >= 1 - last]
     axes.set_xticks([1 / (1 - share) for share in ticks], [f"{share * 100:g} %" for share in ticks])
     axes.minorticks_off()
-    axes.set_xlabel(f"percentile of the {counted_in(panel.samples)} of all repetitions")
+    axes.set_xlabel(f"percentile of the {counted_in(panel.samples)} of all {repetition_in(panel.samples)}s")
     _scale_y(axes, "latency, ms", latencies, [])
     return ""
 
@@ -450,9 +513,9 @@ def timeline(axes: Axes, panel: Panel, plot: Plot) -> str:
     highest = 0.0
     for place, line in enumerate(panel.lines):
         sample = timelines.typical([sample for mark in line.marks for sample in mark.samples])
-        if sample is None:
+        if sample is None or not sample.series:
             continue
-        rates, edges = _steps(sample)
+        rates, edges = timelines.steps(sample)
         highest = max(highest, *rates)
         axes.stairs(rates, edges, baseline=None, linewidth=1.4, **_of_line(place, line))
         faults |= {(round(event.at_seconds, 1), event.name): None for event in timelines.faults_of(sample)}
@@ -469,21 +532,7 @@ def timeline(axes: Axes, panel: Panel, plot: Plot) -> str:
         _annotate(axes, name, (at, 1.0), offset, xycoords=("data", "axes fraction"), color=drawing.MARK)
     _scale_y(axes, title_of(THROUGHPUT, panel.samples), [-0.02 * highest, 1.15 * highest], [])
     axes.set_xlabel("seconds")
-    return "each line is the median repetition"
-
-
-def _steps(sample: Sample) -> tuple[list[float], list[float]]:
-    """The rate of each step of a timeline, and the times of the steps' edges. Slices after the measured time
-    are empty and left out. A long sample's slices are merged."""
-    series = [one for one in sample.series if one.at_seconds + one.slice_seconds / 2 < sample.seconds]
-    series = series or list(sample.series)
-    size = -(-len(series) // TIMELINE_STEPS_MAX)
-    groups = [series[begin : begin + size] for begin in range(0, len(series), size)]
-    rates = [sum(one.requests for one in group) / sum(one.slice_seconds for one in group) for group in groups]
-    return rates, [
-        *(group[0].at_seconds for group in groups),
-        series[-1].at_seconds + series[-1].slice_seconds,
-    ]
+    return f"each line is the median {repetition_in(panel.samples)}"
 
 
 def distribution(axes: Axes, panel: Panel, plot: Plot) -> str:
@@ -491,14 +540,77 @@ def distribution(axes: Axes, panel: Panel, plot: Plot) -> str:
     for place, line in enumerate(panel.lines):
         found = sorted(value for mark in line.marks for value in mark.values)
         shares = [100 * count / len(found) for count in range(len(found) + 1)]
-        axes.step([found[0], *found], shares, where="post", marker=".", **_of_line(place, line))
+        marker = "." if len(found) <= DOTS_MAX else ""
+        axes.step([found[0], *found], shares, where="post", marker=marker, **_of_line(place, line))
     for one in panel.unended:
         _lower_bound(axes, panel, one, one.at_least, 100, ">")
     axes.set_xlim(left=0)
     axes.set_ylim(0, 103)
     axes.set_xlabel(plot.y_label)
-    axes.set_ylabel("% of repetitions at or below")
+    axes.set_ylabel(f"% of {repetition_in(panel.samples)}s at or below")
     return ""
+
+
+def costs(figure: Figure, panel: Panel, plot: Plot) -> str:
+    """Throughput, and beside it what a request costs, over the same variable."""
+    found = {THROUGHPUT: panel, **raft_findings.cost_panels(panel)}
+    columns = 2 if len(found) in (2, 4) else 3
+    rows = -(-len(found) // columns)
+    figure.set_size_inches(drawing.WIDE_INCHES, 0.6 + 2.3 * rows)
+    for place, (name, other) in enumerate(found.items(), start=1):
+        axes = figure.add_subplot(rows, columns, place)
+        scaling(axes, other, replace(plot, y=name, y_label="", ideal=""))
+        axes.set_ylabel("")
+        axes.set_title(title_of(name, panel.samples), loc="left", fontsize=10, fontweight="bold")
+    figure.set_figheight(min(figure.get_figheight(), 3.6 * rows))  # each slanted axis has asked for room
+    return _key(panel)
+
+
+def lag(figure: Figure, panel: Panel, plot: Plot) -> str:
+    """A column for each point: throughput over time, and under it each follower's lag."""
+    columns = raft_findings.lag_columns(panel)
+    figure.set_size_inches(drawing.WIDE_INCHES if len(columns) > 1 else drawing.INCHES, 4.2)
+    grid = figure.subplots(2, len(columns), sharex="col", sharey="row", squeeze=False, height_ratios=(1, 1.6))
+    readings = sorted((one for _, sample in columns for one in sample.lag), key=lambda one: -one.entries)
+    worst = list(dict.fromkeys(one.member for one in readings))
+    named = sorted(worst if len(worst) <= NAMED_FOLLOWERS_MAX else worst[: NAMED_FOLLOWERS_MAX // 2])
+    for (mark, sample), above, below in zip(columns, *grid, strict=True):
+        lane_plots.throughput(above, sample)
+        _followers(below, sample, named)
+        for axes in (above, below):
+            lane_plots.mark_faults(axes, sample, lanes.whole(sample), with_names=axes is above)
+        own = settings({name: value for name, value in mark.variables.items() if name not in panel.common})
+        above.set_title(f"{own}\n{timelines.name_of(sample, mark.samples)}".strip(), loc="left", fontsize=9)
+        below.set(xlabel="seconds", xlim=(0, sample.seconds or 1))
+    grid[0, 0].set_ylabel(f"{counted_in(panel.samples)}/s")
+    top = max(LAG_AXIS_MIN, readings[0].entries)
+    _scale_y(grid[1, 0], "lag, entries", [-0.02 * top, top], [])
+    grid[1, 0].yaxis.get_major_locator().set_params(integer=True)
+    return "lag: entries of the leader's log that a follower has not acknowledged"
+
+
+def _with_gaps(readings: Sequence[tuple[float, float]]) -> list[tuple[float, float]]:
+    """The line is interrupted where readings are missing: the member led then, or nobody did."""
+    steps = [right[0] - left[0] for left, right in pairwise(readings)]
+    longest, found = GAP_STEPS * median(steps or [0.0]), list(readings[:1])
+    for step, reading in zip(steps, readings[1:], strict=True):
+        found += [(reading[0], math.nan), reading] if step > longest else [reading]
+    return found
+
+
+def _followers(axes: Axes, sample: Sample, named: Sequence[str]) -> None:
+    for member in lanes.members_of(sample):
+        if readings := [(one.at_seconds, one.entries) for one in sample.lag if one.member == member]:
+            how: dict[str, Any] = {"color": "C7", "linewidth": 0.6, "label": OTHERS, "zorder": 1}
+            if member in named:
+                place = named.index(member)
+                how = {
+                    "color": f"C{place}",
+                    "linestyle": LINE_STYLES[place],
+                    "linewidth": 1.3,
+                    "label": member,
+                }
+            axes.plot(*zip(*_with_gaps(readings), strict=True), gid="lag", **how)
 
 
 KINDS: Final[Mapping[str, Callable[[Axes, Panel, Plot], str]]] = {
@@ -512,3 +624,12 @@ KINDS: Final[Mapping[str, Callable[[Axes, Panel, Plot], str]]] = {
     "heatmap": heatmap,
 }
 """Each function draws into the axes, and returns the key to its marks."""
+GRIDS: Final[Mapping[str, Callable[[Figure, Panel, Plot], str]]] = {"costs": costs, "lag": lag}
+"""These add several axes to the figure."""
+LANES: Final[
+    Mapping[str, tuple[Callable[[Sequence[Sample]], Sample | None], Callable[[Figure, Sample], str]]]
+] = {
+    "roles": (timelines.typical, lane_plots.failover),
+    "messages": (raft_findings.traced, lane_plots.diagram),
+}
+"""Of each pair, the first chooses a repetition, and the second draws it."""

@@ -39,7 +39,8 @@ a { color: var(--series-0); }
 .plots { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(30rem, 100%), 1fr)); gap: 1rem;
   margin: 1rem 0; }
 figure { margin: 0; padding: .8rem; background: var(--panel); border-radius: 6px; }
-figure h3 { font-size: 1rem; margin: 0; }
+figure.whole { grid-column: 1 / -1; }
+figure h3 { font-size: 1rem; margin: .3rem 0 0; }
 figure svg { width: 100%; height: auto; }
 svg text { font-family: system-ui, sans-serif; }
 .wide { overflow-x: auto; }

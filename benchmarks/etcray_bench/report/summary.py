@@ -12,6 +12,7 @@ from etcray_bench.report.charts import charts_of
 from etcray_bench.report.intervals import estimate
 from etcray_bench.report.lines import in_order, names_of
 from etcray_bench.report.measures import (
+    COSTS,
     P50,
     P99,
     STANDARD,
@@ -19,15 +20,26 @@ from etcray_bench.report.measures import (
     at_least,
     counted_in,
     figures_of,
+    has_too_few,
     measured_in,
     values,
 )
-from etcray_bench.report.wording import interval, number
+from etcray_bench.report.wording import TOO_FEW, interval, labelled, number
 from etcray_bench.results.records import PAUSE, Point, Run
 from etcray_bench.tables import Table
 
 HEADLINES_MAX: Final = 12
-HEADINGS: Final = {P50: "p50 ms", P99: "p99 ms"}
+HEADINGS: Final = {
+    P50: "p50 ms",
+    P99: "p99 ms",
+    **dict(
+        zip(
+            COSTS,
+            ("messages /request", "Ray calls /request", "bytes /request", "syncs /request"),
+            strict=True,
+        )
+    ),
+}
 WITH_INTERVAL: Final = (THROUGHPUT, PAUSE)
 
 
@@ -41,7 +53,9 @@ def table_of(run: Run) -> Table:
     columns = [(name, [shown(one.variables.get(name, "")) for one in points]) for name in variables]
     columns += [*_measure_columns(points), *_problem_columns(points)]
     rows = [[cells[place] for _, cells in columns] for place in range(len(points))]
-    return Table("", [heading for heading, _ in columns], rows, len(variables))
+    return Table(
+        labelled("", is_simulated=run.is_simulated), [heading for heading, _ in columns], rows, len(variables)
+    )
 
 
 def _measure_columns(points: Sequence[Point]) -> Iterator[tuple[str, list[str]]]:
@@ -63,7 +77,7 @@ def _problem_columns(points: Sequence[Point]) -> Iterator[tuple[str, list[str]]]
 
 def _cell(point: Point, name: str) -> str:
     if not (measured := values(point.samples, name)):
-        return at_least(point.samples, name)
+        return TOO_FEW if has_too_few(point.samples, name) else at_least(point.samples, name)
     found = estimate(measured)
     return number(found.value) + (f" ({interval(found)})" if name in WITH_INTERVAL and found.interval else "")
 

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from statistics import median
+from typing import Final
 
 from etcray_bench.report.findings import SENTENCES_MAX, Finding, describe_change
 from etcray_bench.report.intervals import contrast
 from etcray_bench.report.lines import Mark, Panel
-from etcray_bench.report.measures import THROUGHPUT, Quantity, title_of, values
+from etcray_bench.report.measures import ELECTION_MS, THROUGHPUT, Quantity, repetition_in, title_of, values
 from etcray_bench.report.wording import counted, number, sentence
-from etcray_bench.results.records import AT_LEAST, ELECTION, PAUSE, PLACES, UNTIMED, Event, Sample
+from etcray_bench.results.records import AT_LEAST, ELECTION, PAUSE, PLACES, SIMULATED, UNTIMED, Event, Sample
+
+STEPS_MAX: Final = 400
 
 
 def faults_of(sample: Sample) -> list[Event]:
@@ -32,15 +35,46 @@ def has_events(sample: Sample) -> bool:
 
 
 def typical(samples: Sequence[Sample]) -> Sample | None:
-    """The repetition with the median pause or throughput. Repetitions with events are preferred."""
-    found = [sample for sample in samples if has_events(sample)] or [one for one in samples if one.series]
+    """The repetition with the median pause, election or throughput, of those with the most to show."""
+
+    def detail(sample: Sample) -> tuple[bool, ...]:
+        return (
+            bool(sample.raft_events),
+            has_events(sample),
+            bool(sample.series or sample.messages or sample.lag),
+        )
+
+    most = max(map(detail, samples), default=())
+    found = [sample for sample in samples if any(most) and detail(sample) == most]
     found.sort(
         key=lambda sample: (
             PAUSE + AT_LEAST in sample.figures,
-            sample.figures.get(PAUSE, sample.requests_per_second),
+            sample.figures.get(PAUSE, sample.figures.get(ELECTION_MS, sample.requests_per_second)),
         )
     )
     return found[len(found) // 2] if found else None
+
+
+def name_of(sample: Sample, samples: Sequence[Sample]) -> str:
+    """`seed 17`, or `repetition 2 of 5`."""
+    place = next(place for place, one in enumerate(samples) if one is sample)
+    if sample.system == SIMULATED:
+        return f"seed {sample.conditions.get('seed', place)}"
+    return f"repetition {place + 1} of {len(samples)}"
+
+
+def steps(sample: Sample) -> tuple[list[float], list[float]]:
+    """The rate of each step of a timeline, and the times of the steps' edges. Slices after the measured time
+    are empty and left out. A long sample's slices are merged."""
+    series = [one for one in sample.series if one.at_seconds + one.slice_seconds / 2 < sample.seconds]
+    series = series or list(sample.series)
+    size = -(-len(series) // STEPS_MAX)
+    groups = [series[begin : begin + size] for begin in range(0, len(series), size)]
+    rates = [sum(one.requests for one in group) / sum(one.slice_seconds for one in group) for group in groups]
+    return rates, [
+        *(group[0].at_seconds for group in groups),
+        series[-1].at_seconds + series[-1].slice_seconds,
+    ]
 
 
 def rate_between(sample: Sample, begin: float, end: float) -> float | None:
@@ -60,25 +94,36 @@ def _effects(mark: Mark) -> list[str]:
     if drawn is None:
         return []
     elected = sum(bool(elections_of(sample)) for sample in mark.samples)
-    elections = f"there was an election in {elected} of {counted(len(mark.samples), 'repetition')}"
+    elections = (
+        f"there was an election in {elected} of {counted(len(mark.samples), repetition_in(mark.samples))}"
+    )
     faults = faults_of(drawn)
     if not faults:
         return [f"no fault was injected, but {elections}"] if elected else []
-    fault = f"the fault ({faults[0].name}{faults[0].detail and ': '}{faults[0].detail})"
-    found = []
-    if rates := [pair for sample in mark.samples if (pair := _around_first_fault(sample))]:
-        change = contrast([before for before, _ in rates], [after for _, after in rates])
-        begin, end, *_ = _edges(drawn)
-        after = f"in the next {end - begin:.1f} s"
-        quantity = Quantity("throughput", title_of(THROUGHPUT, mark.samples))
-        found.append(describe_change(quantity, change, f"before {fault}", after))
-    else:
-        found.append(f"{fault} began at {faults[0].at_seconds:.1f} s")
+    found = [throughput_change(mark, drawn) or f"{_first_fault(drawn)} began at {faults[0].at_seconds:.1f} s"]
     others = [elections] if elected else []
     if pauses := values(mark.samples, PAUSE):
         of = f" (median of {len(pauses)})" if len(pauses) > 1 else ""
         others.insert(0, f"the longest pause is {number(median(pauses))} ms{of}")
     return [*found, ", and ".join(others)] if others else found
+
+
+def _first_fault(sample: Sample) -> str:
+    fault = faults_of(sample)[0]
+    return f"the fault ({fault.name}{fault.detail and ': '}{fault.detail})"
+
+
+def throughput_change(mark: Mark, drawn: Sample) -> str:
+    """What the first fault did to the throughput of all repetitions; empty if that is not known."""
+    rates = [pair for sample in mark.samples if (pair := _around_first_fault(sample))]
+    if not rates or not faults_of(drawn):
+        return ""
+    change = contrast([before for before, _ in rates], [after for _, after in rates])
+    begin, end, *_ = _edges(drawn)
+    quantity = Quantity("throughput", title_of(THROUGHPUT, mark.samples))
+    return describe_change(
+        quantity, change, f"before {_first_fault(drawn)}", f"in the next {end - begin:.1f} s"
+    )
 
 
 def _edges(sample: Sample) -> list[float]:

@@ -78,7 +78,7 @@ def _spread(found: Sequence[float]) -> str:
 
 
 def _short(samples: Sequence[Sample], share: str) -> str:
-    found = [sample.latency_ms[share] for sample in samples if share in sample.latency_ms]
+    found = values(samples, f"latency_ms_{share}")
     return f"{estimate(found).value:.2f}" if found else ""
 
 

@@ -15,6 +15,8 @@ COUNTS: Final = frozenset(
 )
 """Variables whose value reads as a count: `3 members`."""
 TOO_WIDE: Final = "too wide"
+TOO_FEW: Final = "too few requests"
+SIMULATION: Final = "Simulated in virtual time. CPU time is not modelled."
 
 
 def number(value: float) -> str:
@@ -68,6 +70,11 @@ def listed(parts: Sequence[str]) -> str:
 
 def counted(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def labelled(text: str, *, is_simulated: bool) -> str:
+    """A sentence or a title, which says so if it is about a simulation."""
+    return f"Simulated: {text[:1].lower()}{text[1:]}".removesuffix(": ") if is_simulated else text
 
 
 def sentence(text: str, context: Variables | None = None) -> str:

@@ -15,6 +15,7 @@ from etcray_bench.report.contents import report_json
 from etcray_bench.results.records import Run, Sample
 from tests.addons.console.browser import Page
 from tests.benchmarks.laboratory.synthetic import point, repeated, run_of, sample, write_run
+from tests.benchmarks.laboratory.test_pictures import simulated
 
 pytestmark = pytest.mark.slow
 
@@ -75,6 +76,17 @@ def test_the_console_shows_what_the_report_says_and_compares_as_the_command_does
     assert {row.verdict for row in found.rows} == comparison.VERDICTS.keys()
     assert compared(page) == [list(row[1:]) for row in comparison.table(found).rows]
     assert comparison.headline(found) in text
+
+
+def test_a_failover_is_as_wide_as_the_report_and_above_its_sentences(page: Page, tmp_path: Path) -> None:
+    (file := tmp_path / "report.json").write_bytes(report_json([simulated(3)], "results.duckdb"))
+    open_experiments(page)
+    page.choose_files("input[type=file]", file)
+    page.wait("document.images.length === 4 && [...document.images].every(one => one.naturalWidth > 0)")
+    distribution, timeline, *_ = page.run("[...document.images].map(one => one.width)")
+    assert timeline > 1.9 * distribution
+    assert page.run("[...document.images].every(one => one.nextElementSibling.tagName === 'H3')")
+    assert "CPU time is not modelled" in page.text(".runs")
 
 
 def test_a_database_is_refused_and_a_report_of_an_older_version_opens(page: Page, tmp_path: Path) -> None:

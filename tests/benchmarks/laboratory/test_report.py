@@ -23,7 +23,7 @@ from etcray_bench.report import drawing, summary
 from etcray_bench.report.charts import charts_of
 from etcray_bench.report.page import report_page
 from etcray_bench.report.percentiles import curve
-from etcray_bench.report.plots import KINDS, axes_of, draw
+from etcray_bench.report.plots import KINDS, draw, figure_of
 from etcray_bench.report.style import COLOURS
 from etcray_bench.results.reading import read_source
 from etcray_bench.results.records import PLACES, Event, Prediction, Slice, Variables
@@ -371,7 +371,7 @@ def test_the_labels_of_the_horizontal_axis_do_not_overlap(seed: int) -> None:
     xs = random.Random(seed).sample(range(10 ** (seed + 1)), 2 * seed) if seed else of_the_manual
     chart = charts_of(run_of([{"keys": x} for x in xs], lambda _: [sample(100_000)]))[0]
     with drawing.style():
-        axes, _ = axes_of(chart)
+        (axes,) = figure_of(chart)[0].axes
         axes.figure.draw_without_rendering()
         boxes = [one.get_window_extent() for one in axes.get_xticklabels() if one.get_text()]
     assert len(boxes) >= min(len(xs), 3)

@@ -112,10 +112,9 @@ function showRuns(shown) {
       ...run.failures.map((failure) => element("p", { class: "notice bad" }, failure)),
       remark(run.conditions, `, ${run.file}`),
       run.caption && remark(run.caption),
-      ...run.headlines.map((headline) => element("h3", {}, headline)),
     ]),
     Array.from({ length: plots }, (_, place) => line((run) => showPlot(run.plots[place]))).flat(),
-    line((run) => [...run.tables.map(showTable), showEnvironment(run)]),
+    line((run) => [...run.headlines.map((headline) => element("h3", {}, headline)), ...run.tables.map(showTable), showEnvironment(run)]),
   );
 }
 
@@ -132,7 +131,7 @@ function showPlot(plot) {
   const address = URL.createObjectURL(new Blob([plot.svg], { type: "image/svg+xml" }));
   const image = element("img", { src: address, alt: plot.title, onload: () => URL.revokeObjectURL(address) });
   const details = (plot.details ?? []).map((detail) => element("p", {}, detail));
-  return element("figure", {}, element("h3", {}, plot.title), details, image, remark(plot.note));
+  return element("figure", { class: plot.is_wide && "whole" }, image, element("h3", {}, plot.title), details, remark(plot.note));
 }
 
 /** @param {Table} table */

@@ -17,7 +17,7 @@
  * @property {string[]} failures
  * @property {{ title: string, text: string }[]} warnings
  * @property {string[]} headlines
- * @property {{ title: string, details?: string[], note: string, svg: string }[]} plots
+ * @property {{ title: string, details?: string[], note: string, svg: string, is_wide?: boolean }[]} plots
  * @property {Table[]} tables
  * @property {Record<string, string>} environment
  * @property {Measure[]} measures
