@@ -242,7 +242,7 @@ def conditions_at(client: Client) -> Sequence[Condition]:
 def _unsupervised(left: Survivors, view: GatewayView) -> Answer:
     conditions = _with_probes(left, view.conditions)
     leading = f"{view.leader} leads" if view.leader else "no leader"
-    rows = [("member", "id", "role", "term", "applied", *MATCH_TITLES)]
+    rows: list[tuple[str, ...]] = [("member", "id", "role", "term", "applied", *MATCH_TITLES)]
     for member in view.members:
         role = "learner" if member.learner else member.role
         numbers = str(member.term), str(member.applied_index), *match_cells(member)
