@@ -165,7 +165,7 @@ def test_a_second_run_adds_only_what_is_new_and_every_table_equals_the_historys(
     )
     with Client(history.address) as client, duckdb.connect(history.directory / DATABASE) as local:
         local.execute("SET TimeZone = 'UTC'")
-        for table in (*(schema.TABLES.keys() - schema.ROOT_ONLY), *calls):
+        for table in (*(schema.TABLES.keys() - schema.ROOT_ONLY - schema.NOT_EXPORTED), *calls):
             sql = f"SELECT t::VARCHAR FROM {table} t ORDER BY 1"
             assert local.sql(sql).fetchall() == client.sql(sql, time_zone="UTC").fetchall(), table
     assert history.export()["rows"] == 0  # opening it has changed nothing

@@ -116,7 +116,7 @@ def test_an_export_gives_the_same_answers_without_python_functions(filled):
     with duckdb.connect() as stock:
         stock.register("exported", table_of(ask(store, f"SELECT {EXPORT_COLUMNS} FROM history")))
         stock.execute("SET TimeZone = 'UTC'; CREATE SCHEMA store")
-        names = NAMES - {"leases", "members", "compactions", "requests", "change_log"}
+        names = NAMES - {"leases", "members", "compactions", "requests", "change_log", "raft_events"}
         for statement in statements(names, (), model.revision, (), exported="exported"):
             stock.execute(statement)
         for source in ("history_with_previous", "lifetimes", "kv", "changes('1970-01-01 00:00:02', 100)"):
