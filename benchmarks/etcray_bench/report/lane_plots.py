@@ -211,8 +211,9 @@ def mark_faults(axes: Axes, sample: Sample, window: Window, *, with_names: bool 
         axes.axvline(one.at_seconds, color=MARK, linewidth=1.1, linestyle=style)
         if with_names:
             how: dict[str, Any] = {"xycoords": ("data", "axes fraction"), "textcoords": "offset points"}
-            offset = (-3, -9 - 9 * (place % 2))
-            axes.annotate(one.name, (one.at_seconds, 1), offset, ha="right", color=MARK, fontsize=8, **how)
+            is_early = one.at_seconds - window.begin < window.seconds / 5
+            how["ha"], offset = "left" if is_early else "right", (3 if is_early else -3, -9 - 9 * (place % 2))
+            axes.annotate(one.name, (one.at_seconds, 1), offset, color=MARK, fontsize=8, **how)
 
 
 def throughput(axes: Axes, sample: Sample) -> None:

@@ -61,7 +61,7 @@ def _outcome(sample: Sample, election: Election | None) -> str:
     if faults:
         since, hit = faults[0].at_seconds, _names(faults[0].members) or faults[0].detail
         leaders = [one for one in lanes.spans_of(sample) if one.role == Role.LEADER and one.when.has(since)]
-        if faults[0].members in ((one.member,) for one in leaders):
+        if any(faults[0].members == (one.member,) for one in leaders):
             hit = f"the leader {hit}"
         cause = f"the fault ({faults[0].name}{hit and ': '}{hit}) began at {since:.2f} s, and "
     if election is None or election.events[0].at_seconds < since:
