@@ -92,6 +92,8 @@ class Links:
             self._agenda.at(arrival, then, link, *arguments)
 
     def _arrive(self, link: _Link, flights: list[Flight]) -> None:
+        if not link.process.is_alive:
+            return  # As on the emulated network, its messages on the way end with a process.
         peer = self.processes[link.peer]
         if not peer.is_alive:
             self._travel(link, link.back, self._fail, flights)
