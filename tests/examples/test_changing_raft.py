@@ -24,6 +24,9 @@ def test_a_commit_without_a_quorum_is_faster_and_loses_writes(machine):
     assert re.search(r"median latency.*better", compared)
     assert "etcray's code differed" in compared
 
+    with pytest.raises(AssertionError, match=r"(?s)^exit code 1.*seed 0 .* Commit by Majority"):
+        machine.run(example("experiments.md", "experiment simulate\n"), seconds=SECONDS)
+
     with pytest.raises(AssertionError, match=r"(?s)^exit code 1.*FAILED, CheckFailedError: .* written"):
         machine.run(example("experiments.md", "failover --set system=etcray"), seconds=SECONDS)
 

@@ -89,6 +89,14 @@ def test_a_trace(machine):
 
 
 @pytest.mark.long(part="experiments")
+def test_simulations(machine):
+    assert "split votes" in machine.run(example("experiments.md", "simulated.duckdb"), seconds=HOURS)
+    assert "CPU time is not modelled" in (machine.home / "simulated.html").read_text()
+    printed = machine.run(example("experiments.md", "--seeds 1000 --results"), seconds=HOURS)
+    assert re.search(r"time to a new leader, ms *\| *1,000 ", printed)
+
+
+@pytest.mark.long(part="experiments")
 def test_a_sweep(machine):
     printed = machine.run(example("experiments.md", "sweep members="), seconds=HOURS)
     assert "12 of 12 points done, run 1" in printed
