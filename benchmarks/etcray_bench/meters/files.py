@@ -145,8 +145,8 @@ class Window:
 
 
 def _meters(directory: str) -> list[Meter]:
-    found = [(path.parent, *path.stem.split("-", 1)) for path in sorted(Path(directory).glob(f"*{_SUFFIX}"))]
-    return [Meter(parent, int(member, 16), name) for parent, member, name in found]
+    found = [path.stem.split("-", 1) for path in sorted(Path(directory).glob(f"*{_SUFFIX}"))]
+    return [Meter(Path(directory), int(member, 16), name) for member, name in found]
 
 
 def _counts(meters: list[Meter]) -> list[int]:

@@ -64,7 +64,7 @@ class Metering:
         self._envelope, self._admits = fence.envelope, fence.admits
         fence.envelope, fence.admits = self._sent, self._received  # type: ignore[method-assign]
         if cluster.tuning.durability is Durability.SYNCED:
-            opened.writer.writes = _CountedWrites(opened.writer.writes, self.meter)
+            opened.writer.writes = _CountedWrites(opened.writer.writes, self.meter)  # type: ignore[misc]
 
     def _sent(self, recipient: MemberId, messages: list[Message], *, removed: bool = False) -> bytes:
         envelope = self._envelope(recipient, messages, removed=removed)
