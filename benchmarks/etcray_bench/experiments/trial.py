@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from etcray.client import Client
+from etcray.support.older_pickles import loads_older_pickles
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.results.records import Sample
 from etcray_bench.systems.system import System
@@ -17,6 +18,7 @@ Reporter = Callable[[str], None]
 """A callback that gets a short description of the current step."""
 
 
+@loads_older_pickles()
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
     """How much is measured, and where."""

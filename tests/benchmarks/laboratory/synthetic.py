@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import functools
+import gzip
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -170,6 +171,12 @@ def run_of(
         finished_at=AT,
         points=tuple(point(each, samples_of(each)) for each in points),
     )
+
+
+def copy_stored_file(version: int, path: Path) -> None:
+    """A results file that was written when this schema version was the newest."""
+    stored = Path(__file__).with_name(f"results_version_{version}.duckdb.gz")
+    path.write_bytes(gzip.decompress(stored.read_bytes()))
 
 
 def write_run(

@@ -22,7 +22,15 @@ from etcray_bench.report.intervals import estimate
 from etcray_bench.report.wording import interval, setting
 from etcray_bench.results.reading import read_runs
 from etcray_bench.results.records import RoleUse
-from tests.benchmarks.laboratory.synthetic import killed, point, repeated, run_of, sample, write_run
+from tests.benchmarks.laboratory.synthetic import (
+    copy_stored_file,
+    killed,
+    point,
+    repeated,
+    run_of,
+    sample,
+    write_run,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -54,10 +62,10 @@ def test_a_report_names_the_conditions_that_had_their_defaults(tmp_path):
 
 def test_a_file_without_conditions_is_read_and_added_to(tmp_path):
     path = tmp_path / "results.duckdb"
-    write_run(path, "sweep", [{"members": 1}], lambda _: [sample(100)])
+    copy_stored_file(1, path)
     with duckdb.connect(path) as connection:
         connection.execute("DROP TABLE conditions")
-    assert conditions.sentence(read_runs(path)[0]).endswith("with 1 member")
+    assert conditions.sentence(read_runs(path)[0]).endswith("with 3 members")
     write_run(path, "sweep", [{"members": 1}], lambda _: [sample(100, conditions={"clients": 3})])
     assert [run.points[0].samples[0].conditions for run in read_runs(path)] == [{}, {"clients": 3}]
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 import threading
 from dataclasses import replace
 from pathlib import Path
@@ -15,7 +14,16 @@ from etcray_bench.results.reading import parse_source, read_newest, read_runs, r
 from etcray_bench.results.records import Plan
 from etcray_bench.results.schema import SCHEMA_VERSION
 from etcray_bench.results.store import ResultsError, ResultsWriter
-from tests.benchmarks.laboratory.synthetic import ENVIRONMENT, killed, plan, point, sample, watched, write_run
+from tests.benchmarks.laboratory.synthetic import (
+    ENVIRONMENT,
+    copy_stored_file,
+    killed,
+    plan,
+    point,
+    sample,
+    watched,
+    write_run,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -114,8 +122,7 @@ def test_a_file_of_a_newer_version_is_refused_with_a_reason(path: Path) -> None:
 
 @pytest.mark.parametrize("version", range(1, SCHEMA_VERSION + 1))
 def test_a_file_of_each_version_is_read_and_added_to(path: Path, version: int) -> None:
-    stored = Path(__file__).with_name(f"results_version_{version}.duckdb.gz")
-    path.write_bytes(gzip.decompress(stored.read_bytes()))
+    copy_stored_file(version, path)
     (old,) = read_runs(path)
     assert old.points[0].samples == (sample(100), killed(250.0), watched(0))[: version + 1]
     assert not old.is_simulated
