@@ -37,12 +37,12 @@ def table_of(run: Run) -> Table:
 
 def _rows(samples: Sequence[Sample]) -> Iterator[tuple[str, ...]]:
     """The count is that of the seeds which have the figure, and for the latency that of all their writes."""
-    histogram = merged(base64.b64encode(one.histogram).decode() for one in samples if one.histogram)
-    if histogram.count:
-        latencies = [_number(histogram.at(share) / 1e3) for share in (*PERCENTILES, 100)]
-        yield "commit latency, ms", f"{histogram.count:,}", "", *latencies
-    if not any(one.figures for one in samples):
+    if not any(one.figures for one in samples):  # those of a random schedule
         yield _row("committed entries", [one.log_entries for one in samples])
+        return
+    histogram = merged(base64.b64encode(one.histogram).decode() for one in samples if one.histogram)
+    latencies = [_number(histogram.at(one) / 1e3) if histogram.count else "" for one in (*PERCENTILES, 100)]
+    yield "commit latency, ms", f"{histogram.count:,}", "", *latencies
     for name, title in _TITLES.items():
         if values := _values(samples, name):
             yield _row(title, values)

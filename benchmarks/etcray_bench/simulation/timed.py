@@ -43,7 +43,7 @@ VALUE: Final = b"write".ljust(256, b".")
 
 
 class _Batch(NamedTuple):
-    index: Index
+    entry: Index
     at: float
     writes: int
 
@@ -176,7 +176,7 @@ class TimedRun(CheckedCluster):
             if event.kind is EventKind.ROLE and event.role is Role.LEADER and event.term > self._term:
                 self._follow(member.id, event.term)
         batch = self._batch if member.id == self._leader else None
-        if batch and any((one.index, one.term) == (batch.index, self._term) for one in ready.committed):
+        if batch and any((one.index, one.term) == (batch.entry, self._term) for one in ready.committed):
             self._acknowledge(batch)
 
     def _follow(self, leader: MemberId, term: Term) -> None:
@@ -235,6 +235,7 @@ class TimedRun(CheckedCluster):
         self._fault_at, self._has_served = self.now, False
         if scenario.who is Who.LEADER:
             self.failover = Failover(self.now)
+            self._traced_since = self.now  # An election narrows the window.
         else:
             victim = self._rng.choice([member for member in self.members if member != self._leader])
         process = self._links.processes[victim]
