@@ -113,8 +113,8 @@ class Matrix(Experiment):
                 tell("the fault is active")
                 system.is_spent = True
                 services = [[one.served[kind]] for one in well for kind in KINDS]
-                events, pauses = _suffer(
-                    system, sickness, point, begun, settings.seconds, lambda: await_pauses(services, begun)
+                active_at, events, pauses = _suffer(
+                    system, sickness, point, settings.seconds, lambda: await_pauses(services, begun)
                 )
                 after = system.readings(load)
                 tell("waiting for the cluster to recover")
@@ -135,7 +135,7 @@ class Matrix(Experiment):
             events=tuple(events),
             figures=figures | machines.conditions(before, after),
         )
-        return recording.added_to(sample, begun)
+        return recording.added_to(sample, active_at)
 
 
 def _worst(pauses: Sequence[Pause]) -> dict[str, float]:
@@ -152,12 +152,11 @@ def _suffer(
     system: System,
     sickness: sick_faults.Sickness,
     point: PointValues,
-    started: float,
     seconds: float,
     await_service: Callable[[], list[Pause]],
-) -> tuple[list[Event], list[Pause]]:
-    """Keep the fault for `seconds` from its first effect, and then during `await_service`. The events' times
-    count from `started`. Raises LaboratoryError if the fault has no effect."""
+) -> tuple[float, list[Event], list[Pause]]:
+    """Keep the fault for `seconds` from its first effect, and then during `await_service`. Also returns when
+    the fault began, from which the events' times count. Raises LaboratoryError if it has no effect."""
     who, fault = str(point["who"]), str(point["fault"])
     for victim in sickness.victims:
         failures.expect("died", process=victim.process)  # the supervisor may restart it
@@ -176,15 +175,16 @@ def _suffer(
                 is_named = any(name in f"{one.subject} {one.message}" for name in names)
                 if one.needs_person or (one.subject and is_named):
                     text = f"{one.name} of another" if one.subject and not is_named else one.name
-                    shown.setdefault(text, perf_counter() - started)
+                    shown.setdefault(text, perf_counter() - begun)
         pauses = await_service()
-    members = tuple(one.name for one in sickness.victims if one.role in ("leader", "follower", "replica"))
+    hit = [one.name for one in sickness.victims if one.role in ("leader", "follower", "replica")]
+    members = tuple(dict.fromkeys(hit))
     events = [
-        Event(at_seconds=begun - started, name=fault, detail=names[0], members=members),
+        Event(at_seconds=0.0, name=fault, detail=names[0], members=members),
         *(Event(at_seconds=at, name=STATUS, detail=name) for name, at in shown.items()),
-        Event(at_seconds=perf_counter() - started, name=HEALED, members=members),
+        Event(at_seconds=perf_counter() - begun, name=HEALED, members=members),
     ]
-    return events, pauses
+    return begun, events, pauses
 
 
 def _await(is_done: Callable[[], bool], problem: str, seconds_max: float = HEAL_SECONDS_MAX) -> None:
