@@ -81,7 +81,8 @@ from etcray.client.generated.containers import CachedDict, Counter, Dict, DictWa
 from etcray.client.generated.lease import GrantedLease, Session
 from etcray.client.generated.limiter import Limiter
 from etcray.client.generated.lock import Election, Lock
-from etcray.client.generated.queue import Message, Queue
+from etcray.client.generated.message import Message
+from etcray.client.generated.queue import Queue
 from etcray.client.generated.restore import RestorePlan
 from etcray.client.generated.synchronization import Barrier, Permit, Semaphore
 from etcray.client.objects.errors import (
@@ -148,7 +149,8 @@ if TYPE_CHECKING:
     from etcray.client.aio.lease import AsyncGrantedLease, AsyncSession
     from etcray.client.aio.limiter import AsyncLimiter
     from etcray.client.aio.lock import AsyncElection, AsyncLock
-    from etcray.client.aio.queue import AsyncMessage, AsyncQueue
+    from etcray.client.aio.message import AsyncMessage
+    from etcray.client.aio.queue import AsyncQueue
     from etcray.client.aio.restore import AsyncRestorePlan
     from etcray.client.aio.synchronization import AsyncBarrier, AsyncPermit, AsyncSemaphore
     from etcray.client.aio.watch import AsyncWatch

@@ -12,10 +12,11 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from etcray.client.aio.loops import running_loop
-from etcray.client.aio.queue import AsyncMessage
+from etcray.client.aio.message import AsyncMessage
 from etcray.client.core.leases import logger
 from etcray.client.core.requests import Put
-from etcray.client.generated.queue import Message, Queue
+from etcray.client.generated.message import Message
+from etcray.client.generated.queue import Queue
 from etcray.client.objects.errors import FencedError
 from etcray.client.objects.queue_items import delay_ns, text_of
 from etcray.client.workers.blocking import Worker

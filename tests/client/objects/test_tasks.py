@@ -19,7 +19,7 @@ from etcray.client import (
     Put,
     ResultTimeoutError,
 )
-from etcray.client.generated.queue import INTERRUPTIONS_MAX
+from etcray.client.generated.message import INTERRUPTIONS_MAX
 from etcray.client.objects import queue_items
 from etcray_storage.protocol import deadlines
 from tests.client.objects.test_queue import kill_consumers

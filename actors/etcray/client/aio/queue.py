@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final, Generic, Self, TypeVar
-
-from msgspec.structs import replace
+from typing import Any, Generic, Self, TypeVar
 
 from etcray.client.aio import batching
 from etcray.client.aio.background import run_to_end
 from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.lease import leave_block
+from etcray.client.aio.message import AsyncMessage
 from etcray.client.aio.object_base import AsyncHandle
 from etcray.client.compare import Condition
 from etcray.client.core import steps
@@ -23,24 +22,17 @@ from etcray.client.many import listed
 from etcray.client.objects import codecs, queue_batches, queue_calls, queue_items, queue_status
 from etcray.client.objects.codecs import Codec
 from etcray.client.objects.errors import FencedError
-from etcray.client.objects.handles import MISSING
 from etcray.client.objects.queue_batches import Write
-from etcray.client.objects.queue_consumer import Consumer, Demand, Holder
+from etcray.client.objects.queue_consumer import Consumer, Demand
 from etcray.client.objects.queue_items import (
-    FAILED_ACK,
     RESULT_TTL,
     DeadLetter,
-    Delivery,
     Item,
     Layout,
     QueueStats,
     delay_ns,
-    text_of,
 )
 from etcray.client.objects.queue_status import ItemStatus
-
-INTERRUPTIONS_MAX: Final = 20
-"""Further interruptions of an item's `with` block count as failures: the cause may be a timeout."""
 
 V = TypeVar("V")
 
@@ -299,114 +291,3 @@ class AsyncQueue(AsyncHandle, Generic[V]):
     async def delete(self) -> None:
         """Delete the queue with all its items, including those that are being worked on."""
         await self._run(steps.delete_object(self._context, self._layout.prefix))
-
-
-class AsyncMessage(Generic[V]):
-    """One delivery of an item. `async with` acknowledges it, or calls `nack` if the block raises or an
-    `ack` inside it has failed. An interrupt or a cancellation of the block releases it.
-
-    If a message is garbage-collected before `ack` or `nack`, its item returns to the queue. That does not
-    happen once the message has been pickled, as for a Ray task. The copy can then call `ack` or `nack`, as
-    long as the queue handle that received the message keeps its lease."""
-
-    def __init__(self, queue: AsyncQueue[V], delivery: Delivery, holder: Holder | None = None) -> None:
-        self._holder = holder
-        self._queue = queue
-        self._delivery = delivery
-        self._is_settled = self._is_copied = self._was_tried = self._is_cancelled = False
-        self._name = queue_items.name_in(delivery.key)
-        self._decoded: list[V] = []
-
-    @property
-    def id(self) -> str:
-        """The same for every delivery of the item."""
-        return queue_items.id_of(self._name)
-
-    @property
-    def attempt(self) -> int:
-        """1 for the first delivery, and one more after each failure."""
-        return self._delivery.item.attempts
-
-    @property
-    def is_cancelled(self) -> bool:
-        """A `Worker` sets this when the function should stop, because its result will be refused: the item
-        was cancelled, has exceeded its time limit, or has returned to the queue."""
-        return self._is_cancelled
-
-    @property
-    def value(self) -> V:
-        """Raises CodecError, for example for a pickle if the queue's codec is JSON."""
-        if not self._decoded:
-            self._decoded.append(self._delivery.item.decoded(self._queue._codec, self._delivery.key))
-        return self._decoded[0]
-
-    async def ack(
-        self, *operations: Operation, compare: Sequence[Condition] = (), result: Any = MISSING
-    ) -> bool:
-        """Delete the item, store its `result` and apply `operations` in one transaction, so they commit
-        exactly once per item.
-
-        Returns False, and changes nothing, if a condition in `compare` does not hold. Raises FencedError if
-        the message is already settled, was cancelled or has returned to the queue."""
-        queue, self._was_tried = self._queue, True
-        encoded = None if result is MISSING else queue_items.new_item(result, queue._codec)
-        record = queue._layout.after_success(self._name, self._delivery.item, encoded)
-        return await queue._settle([self], [*record, *operations], compare)
-
-    async def nack(self, error: str = "", delay: float | None = None) -> None:
-        """Return the item to the queue after `delay` seconds (default: the queue's `retry_delay`), or make
-        it a dead letter if this was its last attempt. Raises FencedError as `ack` does."""
-        queue, self._was_tried = self._queue, True
-        due = self._due(queue._retry_delay_ns if delay is None else delay_ns(delay))
-        await self._return(queue._layout.after_failure(self._name, self._delivery.item, str(error), due))
-
-    async def release(self, delay: float = 0) -> None:
-        """Return the item to the queue after `delay` seconds, without using up an attempt. Raises FencedError
-        as `ack` does."""
-        self._was_tried = True
-        due = self._due(delay_ns(delay))
-        await self._return(self._queue._layout.after_release(self._name, self._delivery.item, due))
-
-    def _due(self, wait_ns: int) -> int | None:
-        return self._queue._context.wall_ns() + wait_ns if wait_ns else None
-
-    async def _return(self, operations: Sequence[Operation]) -> None:
-        await self._queue._settle([self], operations, ())
-        self._queue._consumer.rewind()
-
-    def _forget(self) -> None:
-        """The item is no longer this delivery's."""
-        if self._holder is not None:
-            self._holder.forget(self._delivery.key, is_settled=True)
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if self._is_settled or self._is_cancelled:  # its worker knows why, and settles it
-            return
-        if error is None:
-            await (self.nack(FAILED_ACK) if self._was_tried else self.ack())
-            return
-        item = self._delivery.item
-        try:
-            if isinstance(error, Exception) or item.interruptions >= INTERRUPTIONS_MAX:
-                await self.nack(text_of(error))
-            else:
-                item = replace(item, interruptions=item.interruptions + 1)
-                await self._return(self._queue._layout.after_release(self._name, item))
-        except EtcrayError as failure:
-            logger.warning("message %s was not returned to its queue yet: %s", self.id, failure)
-
-    def __del__(self) -> None:
-        if self._holder is not None and self._delivery.key in self._holder.outstanding:
-            self._holder.forget(self._delivery.key, is_settled=self._is_copied)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        self._is_copied = True
-        if self._holder is not None:
-            self._holder.has_copies = True
-        return type(self), (self._queue, self._delivery)
-
-    def __repr__(self) -> str:
-        return f"{type(self).__name__}({self.id!r}, attempt={self.attempt})"

@@ -13,14 +13,16 @@ from typing import Any, Final, Self, TypeVar
 
 from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.client import AsyncClient
-from etcray.client.aio.queue import AsyncMessage, AsyncQueue
+from etcray.client.aio.message import AsyncMessage
+from etcray.client.aio.queue import AsyncQueue
 from etcray.client.core import expiry, steps
 from etcray.client.core.leases import logger
 from etcray.client.core.requests import Range
 from etcray.client.errors import AccessDeniedError, EtcrayError, InvalidRequestError
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.client import Client
-from etcray.client.generated.queue import Message, Queue
+from etcray.client.generated.message import Message
+from etcray.client.generated.queue import Queue
 from etcray.client.objects import rate_limits
 from etcray.client.objects.errors import FencedError, RateLimitedError
 from etcray.client.objects.queue_items import FAILED_ACK, SECOND_NS, text_of
