@@ -60,7 +60,8 @@ class Queue(Handle, Generic[V]):
         if result_ttl != RESULT_TTL:  # the hashes of `map` items include the arguments
             self._arguments += (result_ttl,)
         self.name = name
-        self._layout = Layout(steps.object_prefix("queues", name), result_ttl)
+        self._layout = Layout(steps.object_prefix("queues", name))
+        self._policy = queue_items.policy_of(result_ttl, retry_delay)
         self._codec = codecs.checked(codec)
         self._retry_delay_ns = delay_ns(retry_delay)
         self._newest_ns = 0
@@ -69,6 +70,7 @@ class Queue(Handle, Generic[V]):
             steps.positive("ttl", ttl),
             steps.positive("max_attempts", max_attempts),
             None if keep_revisions is None else steps.positive("keep_revisions", keep_revisions),
+            self._policy,
         )
 
     # --- producers --------------------------------------------------------------------------------
@@ -154,7 +156,7 @@ class Queue(Handle, Generic[V]):
     def cancel(self, id: str) -> bool:
         """Remove a waiting or running item, so that it never commits. Returns whether it is now cancelled,
         which it is not if it was done, had failed, or is unknown."""
-        return self._run(queue_status.cancel(self._context, self._layout, id))
+        return self._run(queue_status.cancel(self._context, self._layout, id, self._policy))
 
     # --- consumers --------------------------------------------------------------------------------
 
@@ -207,9 +209,7 @@ class Queue(Handle, Generic[V]):
         if any(message._queue.name != self.name for message in messages):
             raise ValueError(f"a message is from another queue than {self.name!r}")
         items = {message._name: message._delivery.item for message in messages}
-        records = [
-            put for name, item in items.items() for put in self._layout.after_success(name, item, None)
-        ]
+        records = self._layout.after_successes(items.items())
         return self._settle(messages, [*records, *operations], compare)
 
     def _settle(

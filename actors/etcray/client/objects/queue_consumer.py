@@ -47,6 +47,7 @@ from etcray.client.objects.queue_items import (
     Delivery,
     Item,
     Layout,
+    Policy,
     count_in,
     delay_ns,
     encode_item,
@@ -151,7 +152,10 @@ def _until(is_done: Callable[[], bool]) -> Steps[None]:
 
 
 class Consumer:
-    def __init__(self, layout: Layout, ttl: int, max_attempts: int, keep_revisions: int | None) -> None:
+    def __init__(
+        self, layout: Layout, ttl: int, max_attempts: int, keep_revisions: int | None, policy: Policy
+    ) -> None:
+        self._policy = policy
         self._holder: Holder | None = None
         self._retired: list[Holder] = []
         """Earlier holders that may still have items, for `close`."""
@@ -431,7 +435,9 @@ class Consumer:
 
     def _claimed(self, context: Context, item: Item) -> Item:
         attempts, since = item.attempts + 1, context.wall_ns() // 1_000_000 / 1_000
-        return replace(item, attempts=attempts, is_last=attempts >= self._max_attempts, since=since)
+        return replace(
+            item, attempts=attempts, is_last=attempts >= self._max_attempts, since=since, policy=self._policy
+        )
 
     def _substitutes(
         self, context: Context, candidates: Sequence[KeyValue], chosen: KeyValue

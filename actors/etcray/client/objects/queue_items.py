@@ -10,6 +10,7 @@
     owners/LEASE             the same without a lease: it outlives a dead consumer until its items are back
     seen/1/DIGEST            an item that `put_new` has added; 1 is the format of the digest
     tasks/1/ID               the `Record` of an item, format 1
+    tasks/1/+NAME            one `Record` for items without id and result that were put and finished together
     throttle/                the limiter of workers with a rate
 
 A name is `[0LEVEL-]TIME-RANDOM[~ID]`. LEVEL is 9 minus the priority, and TIME the producer's, in ns. An item
@@ -20,6 +21,9 @@ Servers pay per key, so items put together share one: a *pack* `NAME+COUNT` belo
 holds COUNT items with consecutive names. A consumer that needs only some splits it first. Each ready pack has
 an empty key `packs/NAME+COUNT`, so that counting items does not list the queue.
 
+Items and records are JSON. A field may be added if an item is still right without it, because older consumers
+share the queue, and drop what they do not know.
+
 Every move compares the item's mod revision, so of two competing moves one wins, and a late copy does nothing.
 """
 
@@ -28,8 +32,10 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from collections.abc import Callable, Iterator, Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from traceback import format_exception
 from typing import Any, Final, Literal
 from urllib.parse import unquote
 
@@ -49,6 +55,7 @@ from etcray_storage.protocol import deadlines
 QUEUES: Final = b"/etcray/queues/"
 PACK_BYTES_MAX: Final = 64 * 1024
 ERROR_CHARACTERS_MAX: Final = 2_000
+TRACEBACK_CHARACTERS_MAX: Final = 4_000
 CONSUMER_GONE: Final = "the consumer stopped without acknowledging"
 FAILED_ACK: Final = "its ack or nack did not take effect"
 """A plain acknowledgement after a failed one would drop the item without its writes, so this is a failure."""
@@ -56,12 +63,28 @@ SECOND_NS: Final = 1_000_000_000
 PRIORITY_MAX: Final = 9
 ID_BYTES_MAX: Final = 256
 RESULT_TTL: Final = 86_400.0
-FAILURE_TTLS: Final = 7
-"""A failed item with an id is kept this many times as long as a result."""
+BRIEF_TTL_MS: Final = 300_000
+"""The longest life of a record with neither an id nor a result. Pipelines write thousands a second."""
+SHARING_SPAN_NS: Final = 100
+"""The names of items that share a record are less than this far apart."""
 _NAME: Final = re.compile(rb"(0[0-8]-)?[0-9]{19}-[0-9a-f]+")
+_PLAIN_NAME: Final = re.compile(rb"[0-9]{19}-[0-9a-f]+")
 _USUAL_LEVEL: Final = b"09"
 _TIME_DIGITS: Final = 19
 _DIGEST_DIGITS: Final = 32
+
+
+class Policy(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The settings of the consumer that has claimed an item. Whoever ends the attempt applies these, and not
+    its own. The defaults are part of the stored format: they also stand for consumers that store none."""
+
+    result_ttl_ms: int = 86_400_000
+    """0 means for ever."""
+    retry_delay_ns: int = 0
+
+
+def policy_of(result_ttl: float | None, retry_delay: float) -> Policy:
+    return Policy(expiry.ttl_ms(result_ttl, "result_ttl"), delay_ns(retry_delay))
 
 
 class Item(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -81,6 +104,10 @@ class Item(msgspec.Struct, frozen=True, omit_defaults=True):
     """Why the previous attempt failed."""
     interruptions: int = 0
     """How often a `with` block was interrupted, and has released it."""
+    policy: Policy = Policy()
+    """That of the current delivery."""
+    traceback: str = ""
+    """Where the previous attempt failed, if it raised an exception."""
 
     @property
     def size(self) -> int:
@@ -94,14 +121,18 @@ class Item(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What is known about an id. The put of an item with an id writes one, and so does the end of such an
-    item or of any with a result. Until it has a `state`, the item's key tells its status."""
+    """What is known about an id. The put of an item with an id writes one, and so do the postponement and
+    the end of any item. Until it has a `state`, the item's key tells its status."""
 
     name: str
     state: Literal["", "done", "failed", "cancelled"] = ""
     attempts: int = 0
     error: str = ""
     result: Item | None = None
+    due_ns: int = 0
+    """Where below `scheduled/` the item was last put, if that is not the time in its name."""
+    shared_by: str = ""
+    """A hexadecimal mask. Bit N stands for the item whose name is N ns after `name`."""
 
 
 encode_item: Final = msgspec.json.Encoder().encode
@@ -242,16 +273,26 @@ def text_of(error: BaseException) -> str:
         return type(error).__name__
 
 
+def traceback_of(error: BaseException) -> str:
+    return "".join(format_exception(error))
+
+
+def _storable(text: str) -> str:
+    return text.encode(errors="replace").decode()
+
+
+def _returned(item: Item, **changes: Any) -> Item:
+    """The item without what belongs to its delivery."""
+    return replace(item, is_last=False, since=0.0, policy=Policy(), **changes)
+
+
 def replacing(pair: KeyValue, *operations: Operation) -> Nested:
     return Nested(when(ModRevision(pair.key) == pair.mod_revision).then(Delete(pair.key), *operations))
 
 
 class Layout:
-    def __init__(self, prefix: bytes, result_ttl: float | None = RESULT_TTL) -> None:
+    def __init__(self, prefix: bytes) -> None:
         self.prefix = prefix
-        ttl_ms = expiry.ttl_ms(result_ttl, "result_ttl")
-        self._result_lease = deadlines.of_ttl(ttl_ms) if ttl_ms else 0
-        self._failure_lease = deadlines.of_ttl(ttl_ms * FAILURE_TTLS) if ttl_ms else 0
         self.ready = prefix + b"ready/"
         self.scheduled = prefix + b"scheduled/"
         self.packs = prefix + b"packs/"
@@ -261,6 +302,7 @@ class Layout:
         self.owners = prefix + b"owners/"
         self.seen = prefix + b"seen/"
         self.records = prefix + b"tasks/1/"
+        self.shared_records = self.records + b"+"
         self.throttle = prefix + b"throttle/"
         self.on_last_failure: Callable[[bytes, Item, str], list[Put]] = lambda name, item, error: []
         """Further puts for the transaction that makes a dead letter."""
@@ -291,41 +333,71 @@ class Layout:
     def record_key(self, name: bytes) -> bytes:
         return self.records + (name.partition(b"~")[2] if has_id(name) else name)
 
-    def put_record(self, name: bytes, record: Record) -> Put:
-        lease = (
-            0 if not record.state else self._failure_lease if record.state == "failed" else self._result_lease
-        )
-        return Put(self.record_key(name), encode_item(record), lease=lease)
+    def put_record(self, name: bytes, record: Record, ttl_ms: int = 0) -> Put:
+        lease = deadlines.of_ttl(ttl_ms) if ttl_ms else 0
+        key = self.shared_records + name if record.shared_by else self.record_key(name)
+        return Put(key, encode_item(record), lease=lease)
 
     def unfinished(self, name: bytes) -> list[Put]:
         """The record of an item that begins its attempts, if it has an id."""
         return [self.put_record(name, Record(name.decode()))] if has_id(name) else []
 
     def after_success(self, name: bytes, item: Item, result: Item | None) -> list[Put]:
-        """What takes the place of an active item's key. So do the results of the next two methods."""
-        if result is None and not has_id(name):
-            return []
-        record = Record(name.decode(errors="replace"), "done", item.attempts, item.error, result)
-        return [self.put_record(name, record)]
+        """What takes the place of an active item's key. So do the results of the other `after_` methods."""
+        return [self._done(name, item, result, "")]
 
-    def after_failure(self, name: bytes, item: Item, error: str, due_ns: int | None) -> list[Put]:
-        text = error[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
-        value = encode_item(replace(item, error=text, is_last=False, since=0.0))
+    def after_successes(self, items: Iterable[tuple[bytes, Item]]) -> list[Put]:
+        """For items without results. Servers pay per key, so neighbours without ids share a record."""
+        puts: list[Put] = []
+        alike: dict[tuple[bytes, int, str, Policy], dict[int, tuple[bytes, Item]]] = {}
+        for name, item in items:
+            if _PLAIN_NAME.fullmatch(name):
+                kind = name[_TIME_DIGITS:], item.attempts, item.error, item.policy
+                alike.setdefault(kind, {})[int(name[:_TIME_DIGITS])] = name, item
+            else:
+                puts += self.after_success(name, item, None)
+        for group in alike.values():
+            times = sorted(group)
+            while times:
+                first, count = times[0], bisect_left(times, times[0] + SHARING_SPAN_NS)
+                mask = sum(1 << at - first for at in times[:count])
+                puts.append(self._done(*group[first], None, f"{mask:x}" if count > 1 else ""))
+                del times[:count]
+        return puts
+
+    def _done(self, name: bytes, item: Item, result: Item | None, shared_by: str) -> Put:
+        ttl_ms = item.policy.result_ttl_ms
+        if result is None and not has_id(name):
+            ttl_ms = min(ttl_ms or BRIEF_TTL_MS, BRIEF_TTL_MS)
+        text = name.decode(errors="replace")
+        record = Record(text, "done", item.attempts, item.error, result, shared_by=shared_by)
+        return self.put_record(name, record, ttl_ms)
+
+    def after_failure(
+        self, name: bytes, item: Item, error: str, due_ns: int | None, traceback: str = ""
+    ) -> list[Put]:
+        """Of a long traceback the end is kept, which has the innermost frames."""
+        text = _storable(error[:ERROR_CHARACTERS_MAX])
+        failed = _returned(item, error=text, traceback=_storable(traceback[-TRACEBACK_CHARACTERS_MAX:]))
         if not item.is_last:
-            return [Put(self.waiting_key(name, due_ns), value)]
-        further = self.on_last_failure(name, item, text)
-        if not has_id(name):
-            return [Put(self.dead + name, value), *further]
-        record = Record(name.decode(), "failed", item.attempts, text)
-        dead = Put(self.dead + name, value, lease=self._failure_lease)
-        return [dead, self.put_record(name, record), *further]
+            return self._waiting_again(name, failed, item.since, due_ns)
+        puts = [Put(self.dead + name, encode_item(failed))]
+        if has_id(name):
+            puts.append(self.put_record(name, Record(name.decode(), "failed", item.attempts, text)))
+        return [*puts, *self.on_last_failure(name, item, text)]
 
     def after_release(self, name: bytes, item: Item, due_ns: int | None = None) -> list[Put]:
         """The attempt does not count."""
-        item = replace(item, attempts=max(0, item.attempts - 1), is_last=False, since=0.0)
+        released = _returned(item, attempts=max(0, item.attempts - 1))
+        return self._waiting_again(name, released, item.since, due_ns)
+
+    def _waiting_again(self, name: bytes, item: Item, since: float, due_ns: int | None) -> list[Put]:
+        """The record tells where a delayed item is. Without an id it serves nothing else, and so expires."""
         if due_ns is None:
             return self.put_ready(name, item)
-        return [Put(self.waiting_key(name, due_ns), encode_item(item))]
+        ttl_ms = 0 if has_id(name) else max(0, due_ns // 1_000_000 - int(since * 1_000)) + BRIEF_TTL_MS
+        record = Record(name.decode(errors="replace"), due_ns=due_ns)
+        return [Put(self.waiting_key(name, due_ns), encode_item(item)), self.put_record(name, record, ttl_ms)]
 
 
 @dataclass(slots=True)
@@ -372,6 +444,11 @@ class DeadLetter:
     error: str
     _item: Item
     _codec: codecs.Codec
+
+    @property
+    def traceback(self) -> str:
+        """Where the last attempt raised its exception; empty if it failed in another way."""
+        return self._item.traceback
 
     @property
     def value(self) -> Any:

@@ -28,6 +28,7 @@ from etcray.client.objects.queue_items import (
     SECOND_NS,
     Item,
     Layout,
+    Policy,
     Record,
     count_in,
     due_ns_of,
@@ -135,7 +136,7 @@ def _settled_find(context: Context, layout: Layout, item_id: str) -> Steps[_Foun
                 return (yield from _find(context, layout, item_id))
         elif found.pair is None and found.stored is not None and not record_in(found.stored).state:
             # Its consumer does not know records. Without an end, this one would never expire.
-            done = layout.put_record(found.name, Record(found.name.decode(), "done"))
+            done = layout.put_record(found.name, Record(found.name.decode(), "done"), Policy().result_ttl_ms)
             yield from steps.commit(
                 context, when(ModRevision(found.stored.key) == found.stored.mod_revision).then(done)
             )
@@ -209,7 +210,7 @@ def _result_of(now: ItemStatus) -> Any:
     raise ResultTimeoutError(Code.DEADLINE_EXCEEDED, f"{what} is still {now.state}")
 
 
-def cancel(context: Context, layout: Layout, item_id: str) -> Steps[bool]:
+def cancel(context: Context, layout: Layout, item_id: str, policy: Policy) -> Steps[bool]:
     for _ in range(LOOKS_MAX):
         _, name, stored, pair = yield from _find(context, layout, item_id)
         if pair is None or pair.key.startswith(layout.dead):
@@ -217,7 +218,9 @@ def cancel(context: Context, layout: Layout, item_id: str) -> Steps[bool]:
         item = item_in(pair)
         if item is None or count_in(pair.key) == 1:
             item = item or Item()
-            record = layout.put_record(name, Record(name.decode(), "cancelled", item.attempts, item.error))
+            record = layout.put_record(
+                name, Record(name.decode(), "cancelled", item.attempts, item.error), policy.result_ttl_ms
+            )
             answer, _ = yield from steps.commit(context, TxnParts().then(replacing(pair, record)))
             if steps.as_txn(answer.responses[0]).succeeded:
                 return True
