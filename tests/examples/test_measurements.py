@@ -97,6 +97,15 @@ def test_simulations(machine):
 
 
 @pytest.mark.long(part="experiments")
+def test_simulated_and_real_runs(machine):
+    machine.run(example("reference/experiments.md", "experiment simulate"), seconds=HOURS)
+    simulated, real, _, _ = read_runs(machine.home / "etcray-results.duckdb")
+    assert (simulated.is_simulated, real.is_simulated) == (True, False)
+    for point in (*simulated.points, *real.points):
+        assert point.samples[0].figures["raft_messages_per_request"] > 0
+
+
+@pytest.mark.long(part="experiments")
 def test_a_sweep(machine):
     printed = machine.run(example("experiments.md", "sweep members="), seconds=HOURS)
     assert "12 of 12 points done, run 1" in printed

@@ -98,7 +98,7 @@ def _measured(run: TimedRun, sample: Sample) -> Sample:
 
 def _figures(run: TimedRun) -> dict[str, float]:
     figures = {ELECTIONS: float(run.elections)}
-    if writes := run.healthy.writes:
+    if run.acknowledged and (writes := run.healthy.writes):
         figures[MESSAGES_PER_REQUEST] = run.healthy.messages / writes
         figures[SYNCS_PER_REQUEST] = run.healthy.syncs / writes
     if run.scenario.fault is not Fault.NONE:

@@ -110,6 +110,7 @@ class TimedRun(CheckedCluster):
         self._term = Term(0)
         """The newest leader and its term."""
         self._cut_off = NOBODY
+        self._arrived = 0
         self._fault_at = -inf
         self._has_served = False
         self._unproposed = 0
@@ -197,6 +198,7 @@ class TimedRun(CheckedCluster):
             self._agenda.at(self.now + self._rng.expovariate(self.scenario.rate), self._write)
 
     def _write(self) -> None:
+        self._arrived += 1
         self._unproposed += 1
         if self.waiting_since is None:
             self.waiting_since = self.now
@@ -271,7 +273,7 @@ class TimedRun(CheckedCluster):
 
     def _costs(self) -> Costs:
         syncs = sum(process.syncs for process in self._links.processes.values())
-        return Costs(self.latencies_us.total(), self._links.messages_sent, syncs)
+        return Costs(self._arrived, self._links.messages_sent, syncs)
 
     def _note_lag(self) -> None:
         process = self._links.processes[self._leader]

@@ -170,7 +170,9 @@ def test_seeds_on_ray_give_the_same_results(tmp_path, own_ray):
 def test_the_manuals_bug_in_maybe_commit_is_named_with_its_seed_and_diagram(tmp_path):
     """A copy of the package with the edit stands in for an editable install."""
     edited = tmp_path / "actors" / "etcray"
-    shutil.copytree(Path(etcray.__file__).parent, edited)
+    shutil.copytree(
+        Path(etcray.__file__).parent, edited, ignore=shutil.ignore_patterns("*.so", "release.marshal")
+    )
     edit = next(line for line in example("experiments.md", "sed -i").splitlines() if line.startswith("sed"))
     subprocess.run(edit, shell=True, cwd=tmp_path, check=True)
 
