@@ -29,6 +29,7 @@ class Witness:
         self.kinds: Counter[EventKind] = Counter()
         self._voters: defaultdict[tuple[int, int], set[int]] = defaultdict(set)
         self._roles: dict[Raft, RaftEvent] = {}
+        self._votes: dict[tuple[Raft, int], int] = {}
 
     def see(self, raft: Raft, ready: Ready) -> None:
         state = raft.state
@@ -39,6 +40,8 @@ class Witness:
             elif last := self._roles.get(raft):
                 assert (event.role, event.term) == (last.role, last.term), "a change of role has no event"
             if event.kind is EventKind.VOTE:
+                assert (raft, event.term) not in self._votes, "a vote is reported twice"
+                self._votes[raft, event.term] = event.peer
                 self._voters[event.term, event.peer].add(state.member)
             if event.kind in (EventKind.VOTE_REFUSED, EventKind.PRE_VOTE_REFUSED):
                 assert event.reason.what
@@ -48,7 +51,11 @@ class Witness:
         answers = Counter(
             (ANSWERS[type(message), message.granted], message.recipient)
             for message in (*ready.messages, *ready.messages_after_sync)
-            if isinstance(message, PreVoteResponse | VoteResponse)
+            if isinstance(message, PreVoteResponse)
+            or (
+                isinstance(message, VoteResponse)
+                and state.member not in self._voters[message.term, message.recipient]
+            )
         )
         assert answers <= Counter((event.kind, event.peer) for event in ready.events)
 

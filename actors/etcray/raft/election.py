@@ -160,6 +160,7 @@ def handle_vote_request(state: State, message: VoteRequest) -> None:
         and state.leader == NOBODY
         and state.log.is_up_to_date(message.last_index, message.last_term)
     )
+    report_answer(state, message, NO_CAUSE if granted else _why_no_vote(state, message))
     if granted:
         state.grant_vote(message.sender)
         state.draw_election_timeout()
@@ -167,14 +168,15 @@ def handle_vote_request(state: State, message: VoteRequest) -> None:
         # This log has grown since the pre-vote. If the candidate wins anyway, its first append arrives in
         # time.
         state.election_deadline = min(state.election_deadline, state.now + state.config.heartbeat_s)
-    report_answer(state, message, NO_CAUSE if granted else _why_no_vote(state, message))
     state.send_after_sync(VoteResponse(state.member, message.sender, state.term, granted))
 
 
 def report_answer(state: State, request: PreVoteRequest | VoteRequest, refusal: Cause) -> None:
-    """Without a `refusal`, the request was granted."""
+    """Without a `refusal`, the request is granted. A vote has one event, even if its request is repeated."""
     if isinstance(request, PreVoteRequest):
         kind = EventKind.PRE_VOTE_REFUSED if refusal.what else EventKind.PRE_VOTE
+    elif (request.term, request.sender) == (state.term, state.vote):
+        return
     else:
         kind = EventKind.VOTE_REFUSED if refusal.what else EventKind.VOTE
     state.report(kind, request.sender, refusal)
@@ -183,7 +185,7 @@ def report_answer(state: State, request: PreVoteRequest | VoteRequest, refusal: 
 def _why_no_vote(state: State, request: VoteRequest) -> Cause:
     if state.leader != NOBODY:
         return Cause("the term has the leader", state.leader)
-    if state.vote not in (NOBODY, request.sender):
+    if state.vote != NOBODY:
         return Cause("already voted for", state.vote)
     return _older_log(state, request)
 
