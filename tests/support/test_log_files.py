@@ -61,6 +61,15 @@ def test_logs_of_all_actors_are_found(tmp_path: Path) -> None:
     assert [event.actor for event in in_order([*lines, *lines], "actor2")] == ["actor2"]
 
 
+def test_events_of_one_millisecond_keep_their_order_across_files(tmp_path: Path) -> None:
+    (tmp_path / "member1").mkdir()
+    for name, numbers in (("attempts", (9, 11)), ("leader", (10, 12))):
+        text = "".join(f"2026-12-20T10:15:01.123Z member1 {name} number={one}\n" for one in numbers)
+        (tmp_path / "member1" / f"{name}.log").write_text(text)
+    lines, _ = EventLogReader().read(str(tmp_path), {})
+    assert [event.fields["number"] for event in in_order(lines)] == [9, 10, 11, 12]
+
+
 def test_lines_that_are_not_events_are_skipped() -> None:
     """Earlier releases wrote tracebacks to the supervisor's file."""
     assert parse("2026-12-20 10:15:01 supervisor 4711 ends") is None

@@ -72,12 +72,12 @@ def line_of(
 
 def rows_of(lines: Iterable[str]) -> list[EventRow]:
     """The Raft events among these lines of any logs, by time. Damaged lines are skipped."""
-    numbered: list[tuple[str, int, EventRow]] = []
+    rows: list[EventRow] = []
     for event in in_order(lines):
         with suppress(ValueError):
             if (row := _row_of(event)) is not None:
-                numbered.append((event.time, int(event.fields.get("number", 0)), row))
-    return [row for _, _, row in sorted(numbered, key=lambda one: one[:2])]
+                rows.append(row)
+    return rows
 
 
 def _row_of(event: Event) -> EventRow | None:

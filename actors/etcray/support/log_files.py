@@ -39,6 +39,12 @@ class Event(NamedTuple):
     line: str
 
     @property
+    def order(self) -> tuple[str, int]:
+        """The field `number` orders an actor's events of one millisecond, which may be in several files."""
+        number = self.fields.get("number")
+        return self.time, number if isinstance(number, int) else 0
+
+    @property
     def as_json(self) -> dict[str, Any]:
         return {"time": self.time, "actor": self.actor, "event": self.event, **self.fields}
 
@@ -86,7 +92,7 @@ def in_order(lines: Iterable[str], actor: str | None = None) -> list[Event]:
     """Parse the lines and sort them by time, optionally for one actor only. Duplicates are dropped, because
     several Ray nodes on one machine read the same files."""
     events = (event for line in dict.fromkeys(lines) if (event := parse(line)) is not None)
-    return sorted((event for event in events if actor in (None, event.actor)), key=lambda event: event.time)
+    return sorted((event for event in events if actor in (None, event.actor)), key=lambda event: event.order)
 
 
 def _value(text: str) -> Any:

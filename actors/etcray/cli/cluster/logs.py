@@ -62,7 +62,7 @@ def _follow(lines: Lines, options: LogOptions) -> None:
     while True:
         time.sleep(ROUND_SECONDS)
         until = waiting[-1].time if waiting else ""
-        events = sorted([*waiting, *in_order(lines(), options.actor)], key=lambda event: event.time)
+        events = sorted([*waiting, *in_order(lines(), options.actor)], key=lambda event: event.order)
         _print([event for event in events if event.time <= until], options)
         waiting = [event for event in events if event.time > until]
 
