@@ -32,7 +32,16 @@ class BarrierBrokenError(EtcrayError):
 
 
 class ItemNotFoundError(NotFoundError):
-    """A queue does not know the id: it was never put, its record has expired, or it left none."""
+    """A queue does not know the id: it was never put, was deleted, or its record has expired."""
+
+
+class ItemExistsError(EtcrayError):
+    """A put with `exist_ok=False` has met ids that the queue knows. It has added its other items."""
+
+    def __init__(self, code: Code, message: str, ids: tuple[str, ...] = ()) -> None:
+        super().__init__(code, message)
+        self.ids = ids
+        """The ids of the items that were not added."""
 
 
 class ItemFailedError(EtcrayError):

@@ -5,12 +5,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from operator import itemgetter
 from typing import Final
 
 from msgspec.structs import replace
 
-from etcray.client.compare import Condition, CreateRevision
-from etcray.client.core import steps
+from etcray.client.compare import Condition, CreateRevision, Lease, ModRevision
+from etcray.client.core import expiry, steps
 from etcray.client.core.requests import Delete, Nested, Operation, Put, Range, TxnParts
 from etcray.client.core.steps import (
     BATCH_ITEMS_MAX,
@@ -23,6 +25,7 @@ from etcray.client.core.steps import (
     as_txn,
     when,
 )
+from etcray.client.errors import CompactedError, ExhaustedError, NotAnsweredError
 from etcray.client.many import listed
 from etcray.client.objects import codecs, updates
 from etcray.client.objects.errors import FencedError
@@ -40,6 +43,7 @@ from etcray.client.objects.queue_items import (
     encode_item,
     escaped,
     has_id,
+    has_priority,
     id_of,
     item_in,
     level_of,
@@ -54,35 +58,86 @@ from etcray.client.results import KeyValue, OperationResult, PutResult, TxnResul
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code
 
+RECORD_READS_MAX: Final = 25
+"""The records in one read. Each may hold a result."""
 JOIN_POLL_SECONDS: Final = 0.2
 JOIN_POLLS_MAX: Final = 3
 JOIN_WAIT_SECONDS: Final = 5.0
 
 
-def puts_of(layout: Layout, items: Sequence[tuple[bytes, Item]], due_ns: int | None) -> list[list[Put]]:
-    """The puts that enqueue items with consecutive ids. The puts of each inner list must go into the same
-    transaction. Delayed items are not packed."""
-    if due_ns is not None:
-        return [[Put(layout.waiting_key(name, due_ns), encode_item(item))] for name, item in items]
+def puts_of(
+    layout: Layout, items: Sequence[tuple[bytes, Item]], due_ns: int | None
+) -> list[Sequence[Operation]]:
+    """The operations that enqueue the items of one call. Those of each inner list must go into the same
+    transaction. Items with a delay, a priority or an id are not packed."""
+    if items and has_id(items[0][0]):
+        return [[layout.put_unless_known(name, item, due_ns)] for name, item in _first_of_each(items)]
+    if due_ns is not None or (items and has_priority(items[0][0])):
+        return [layout.put_item(name, item, due_ns) for name, item in items]
     packs = steps.batches(items, lambda entry: entry[1].size, PACK_BYTES_MAX)
     return [layout.put_ready(*packed(pack)) for pack in packs]
 
 
+def _first_of_each(items: Sequence[tuple[bytes, Item]]) -> list[tuple[bytes, Item]]:
+    """A transaction may not write a record twice."""
+    return sorted({id_of(name): (name, item) for name, item in reversed(items)}.values(), key=itemgetter(0))
+
+
 def put(
     context: Context, layout: Layout, items: Sequence[tuple[bytes, Item]], due_ns: int | None
-) -> Steps[None]:
+) -> Steps[list[str]]:
+    """Returns the ids of the items that were not added, because the queue knew them."""
+    if items and has_id(items[0][0]):
+        added: set[bytes] = set()
+        for some in steps.batches(_first_of_each(items), lambda entry: entry[1].size):
+            added.update((yield from _put_with_ids(context, layout, dict(some), due_ns)))
+        return [id_of(name) for name, _ in items if name not in added]
     entries = puts_of(layout, items, due_ns)
     for batch in steps.batches(entries, lambda puts: sum(put.message.ByteSize() for put in puts)):
         puts = [put for entry in batch for put in entry]
         yield from steps.once(context, layout.prefix, [], steps.grouped(puts, 0))
+    return []
 
 
-def put_one(context: Context, layout: Layout, guard: bytes | None, puts: Sequence[Operation]) -> Steps[None]:
-    """Write nothing if the record at the key `guard` exists."""
-    if guard is None:
-        yield from steps.once(context, layout.prefix, [], puts)
-    else:
-        yield from updates.put_if_absent(context, layout.prefix, guard, Nested(TxnParts().then(*puts)))
+def _put_with_ids(
+    context: Context, layout: Layout, items: dict[bytes, Item], due_ns: int | None
+) -> Steps[list[bytes]]:
+    """Returns the names that were added. The store does not see that an id is free if its record is overdue,
+    or has its state after its name. Such a record is deleted, and its item is sent again."""
+    added: list[bytes] = []
+    while items:
+        puts = [layout.put_unless_known(name, item, due_ns) for name, item in items.items()]
+        applied = yield from steps.once(context, layout.prefix, [], puts)
+        if applied.responses is not None:
+            outcomes = zip(items, applied.responses, strict=False)
+            added += (name for name, one in outcomes if not as_txn(one).succeeded)
+        freed = []
+        for name, pair in (yield from _records_at(context, layout, items.keys() - added, applied.revision)):
+            record = record_in(pair)
+            if record.name.encode() == name:
+                added.append(name)
+            elif record.state == "cancelled" or (yield from expiry.is_overdue(context, pair)):
+                yield from steps.commit(context, TxnParts().then(replacing(pair)))
+                freed.append(name)
+        items = {name: items[name] for name in freed}
+    return added
+
+
+def _records_at(
+    context: Context, layout: Layout, names: Iterable[bytes], revision: int
+) -> Steps[list[tuple[bytes, KeyValue]]]:
+    """The records that a put has met or written. Later ones could be those of other puts."""
+    records: list[tuple[bytes, KeyValue]] = []
+    for some in steps.batches(sorted(names), len, items_max=RECORD_READS_MAX):
+        try:
+            found = yield from steps.read(
+                context, *(Range(layout.record_key(name), revision=revision) for name in some)
+            )
+        except CompactedError as error:
+            message = "the store was compacted before the put's outcome was read: repeat it with the same ids"
+            raise NotAnsweredError(Code.ABORTED, message) from error
+        records += ((name, pair) for name, one in zip(some, found, strict=True) for pair in one)
+    return records
 
 
 def puts_if_new(
@@ -197,8 +252,11 @@ def move_all(
 ) -> Steps[int]:
     """Replace each pair by its `target`, and return how many were moved. After a lost response, the count
     includes pairs that other clients moved."""
+    return _commit_all(context, (replacing(pair, *target(pair)) for pair in pairs))
+
+
+def _commit_all(context: Context, moves: Iterable[Nested]) -> Steps[int]:
     moved = 0
-    moves = (replacing(pair, *target(pair)) for pair in pairs)
     for batch in steps.batches(moves, lambda move: move.message.ByteSize()):
         answer, is_resent = yield from steps.commit(context, TxnParts().then(*batch))
         moved += sum(is_resent or as_txn(response).succeeded for response in answer.responses)
@@ -209,10 +267,16 @@ def _move_prefix(
     context: Context, prefix: bytes, target: Callable[[KeyValue], Sequence[Operation]]
 ) -> Steps[int]:
     """Move the items under `prefix` as `target` says, in one pass in key order."""
+    return _each_page(context, prefix, lambda page: move_all(context, page, target))
+
+
+def _each_page(
+    context: Context, prefix: bytes, move: Callable[[Iterable[KeyValue]], Steps[int]]
+) -> Steps[int]:
     start, moved = prefix, 0
     while True:
         (page,) = yield from steps.read(context, Range(start, prefix_end(prefix), limit=BATCH_ITEMS_MAX))
-        moved += yield from move_all(context, page, target)
+        moved += yield from move(page)
         if not page.more:
             return moved
         start = page.kvs[-1].key + b"\0"
@@ -304,12 +368,26 @@ def delete_dead(context: Context, layout: Layout, ids: Sequence[str] | None) -> 
         name = name_in(pair.key)
         return [Delete(layout.record_key(name))] if has_id(name) else []
 
-    if ids is None:
-        has_no_records = when(CreateRevision(layout.records, prefix=True) == 0)
-        answer, _ = yield from steps.commit(context, has_no_records.then(Delete(layout.dead, prefix=True)))
-        if answer.succeeded:
-            return
     yield from _move_dead(context, layout, ids, target)
+
+
+def no_dead_letter_expires(layout: Layout) -> Nested:
+    """If this fails, call `keep_dead_letters`."""
+    return Nested(when(Lease(layout.dead, prefix=True) == 0))
+
+
+def keep_dead_letters(context: Context, layout: Layout) -> Steps[None]:
+    """Take away the deadlines with which release 0.3 stored dead letters with ids, and their records."""
+
+    def keeping(pair: KeyValue) -> Nested:
+        puts = layout.put_dead(name_in(pair.key), item_in(pair) or Item(), pair.value)
+        return Nested(when(ModRevision(pair.key) == pair.mod_revision).then(*puts))
+
+    def keep(page: Iterable[KeyValue]) -> Steps[int]:
+        return _commit_all(context, (keeping(pair) for pair in page if pair.lease))
+
+    with suppress(ExhaustedError):  # a full store must not keep a consumer from its work
+        yield from _each_page(context, layout.dead, keep)
 
 
 def dead_letters(

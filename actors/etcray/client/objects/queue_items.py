@@ -9,7 +9,7 @@
     consumers/LEASE          on the consumer's lease
     owners/LEASE             the same without a lease: it outlives a dead consumer until its items are back
     seen/1/DIGEST            an item that `put_new` has added; 1 is the format of the digest
-    tasks/1/ID               the `Record` of an item, format 1
+    tasks/1/ID               the `Record` of an item
     tasks/1/+NAME            one `Record` for items without id and result that were put and finished together
     throttle/                the limiter of workers with a rate
 
@@ -21,8 +21,9 @@ Servers pay per key, so items put together share one: a *pack* `NAME+COUNT` belo
 holds COUNT items with consecutive names. A consumer that needs only some splits it first. Each ready pack has
 an empty key `packs/NAME+COUNT`, so that counting items does not list the queue.
 
-Items and records are JSON. A field may be added if an item is still right without it, because older consumers
-share the queue, and drop what they do not know.
+Items and records are JSON, in format 2. That adds to format 1 an item's `policy` and `traceback`, and a
+record's `due_ns` and `shared_by`. Consumers of format 1 share the queue, and drop those fields, so an item is
+right without them, and the keys have kept their number.
 
 Every move compares the item's mod revision, so of two competing moves one wins, and a late copy does nothing.
 """
@@ -42,10 +43,10 @@ from urllib.parse import unquote
 import msgspec
 from msgspec.structs import replace
 
-from etcray.client.compare import ModRevision
+from etcray.client.compare import ModRevision, Value
 from etcray.client.core import expiry
 from etcray.client.core.requests import Delete, Nested, Operation, Put
-from etcray.client.core.steps import when
+from etcray.client.core.steps import Unless, when
 from etcray.client.objects import codecs
 from etcray.client.objects.errors import CodecError
 from etcray.client.results import KeyValue
@@ -70,6 +71,8 @@ SHARING_SPAN_NS: Final = 100
 _NAME: Final = re.compile(rb"(0[0-8]-)?[0-9]{19}-[0-9a-f]+")
 _PLAIN_NAME: Final = re.compile(rb"[0-9]{19}-[0-9a-f]+")
 _USUAL_LEVEL: Final = b"09"
+_CANCELLED_START: Final = b'{"state":"cancelled"'
+"""Other records begin with their name, and so sort before this: one comparison tells if an id is free."""
 _TIME_DIGITS: Final = 19
 _DIGEST_DIGITS: Final = 32
 
@@ -134,6 +137,13 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     shared_by: str = ""
     """A hexadecimal mask. Bit N stands for the item whose name is N ns after `name`."""
 
+    def bit_of(self, name: bytes) -> int:
+        """The bit of `shared_by` that stands for this item, or 0 if none does."""
+        first = self.name.encode()
+        offset = time_in(name, b"") - time_in(first, b"")
+        is_near = 0 <= offset < SHARING_SPAN_NS and name[_TIME_DIGITS:] == first[_TIME_DIGITS:]
+        return int(self.shared_by or "0", 16) & 1 << offset if is_near else 0
+
 
 encode_item: Final = msgspec.json.Encoder().encode
 _sorted_json: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":")).encode
@@ -174,12 +184,20 @@ def name_in(key: bytes) -> bytes:
     return key.rpartition(b"/")[2]
 
 
-def named(plain: bytes, item_id: str | None, priority: int) -> bytes:
-    """The name `plain` with an id and a priority."""
+def all_named(plain: Sequence[bytes], ids: Sequence[str] | None, priority: int) -> list[bytes]:
+    """The names `plain` with their ids and a priority."""
     if isinstance(priority, bool) or not isinstance(priority, int) or not 0 <= priority <= PRIORITY_MAX:
         raise ValueError(f"priority must be an integer from 0 to {PRIORITY_MAX}, not {priority!r}")
-    name = b"0%d-%b" % (PRIORITY_MAX - priority, plain) if priority else plain
-    return name if item_id is None else name + b"~" + escaped(item_id)
+    level = b"0%d-" % (PRIORITY_MAX - priority) if priority else b""
+    if ids is None:
+        return [level + name for name in plain]
+    if len(ids) != len(plain):
+        raise ValueError(f"each value needs one id: there are {len(plain)} values and {len(ids)} ids")
+    return [level + name + b"~" + escaped(one) for name, one in zip(plain, ids, strict=True)]
+
+
+def named(plain: bytes, item_id: str | None, priority: int) -> bytes:
+    return all_named([plain], None if item_id is None else [item_id], priority)[0]
 
 
 def escaped(item_id: str) -> bytes:
@@ -192,6 +210,10 @@ def escaped(item_id: str) -> bytes:
 
 def has_id(name: bytes) -> bool:
     return b"~" in name and _NAME.fullmatch(name.partition(b"~")[0]) is not None
+
+
+def has_priority(name: bytes) -> bool:
+    return level_of(name) != _USUAL_LEVEL
 
 
 def is_name(text: bytes) -> bool:
@@ -336,7 +358,18 @@ class Layout:
     def put_record(self, name: bytes, record: Record, ttl_ms: int = 0) -> Put:
         lease = deadlines.of_ttl(ttl_ms) if ttl_ms else 0
         key = self.shared_records + name if record.shared_by else self.record_key(name)
-        return Put(key, encode_item(record), lease=lease)
+        first = {"state": record.state} if record.state == "cancelled" else None
+        value = encode_item(record if first is None else first | msgspec.to_builtins(record))
+        return Put(key, value, lease=lease)
+
+    def put_item(self, name: bytes, item: Item, due_ns: int | None) -> list[Put]:
+        return [Put(self.waiting_key(name, due_ns), encode_item(item)), *self.unfinished(name)]
+
+    def put_unless_known(self, name: bytes, item: Item, due_ns: int | None) -> Nested:
+        """For an item with an id. It *succeeds* if the id is taken: a missing key fails every comparison of
+        its value."""
+        is_taken = Value(self.record_key(name)) < _CANCELLED_START
+        return Unless(is_taken, *self.put_item(name, item, due_ns))
 
     def unfinished(self, name: bytes) -> list[Put]:
         """The record of an item that begins its attempts, if it has an id."""
@@ -381,10 +414,14 @@ class Layout:
         failed = _returned(item, error=text, traceback=_storable(traceback[-TRACEBACK_CHARACTERS_MAX:]))
         if not item.is_last:
             return self._waiting_again(name, failed, item.since, due_ns)
-        puts = [Put(self.dead + name, encode_item(failed))]
-        if has_id(name):
-            puts.append(self.put_record(name, Record(name.decode(), "failed", item.attempts, text)))
-        return [*puts, *self.on_last_failure(name, item, text)]
+        return [*self.put_dead(name, failed, encode_item(failed)), *self.on_last_failure(name, item, text)]
+
+    def put_dead(self, name: bytes, item: Item, value: bytes) -> list[Put]:
+        """Neither the dead letter nor its record expires."""
+        dead = Put(self.dead + name, value)
+        if not has_id(name):
+            return [dead]
+        return [dead, self.put_record(name, Record(name.decode(), "failed", item.attempts, item.error))]
 
     def after_release(self, name: bytes, item: Item, due_ns: int | None = None) -> list[Put]:
         """The attempt does not count."""

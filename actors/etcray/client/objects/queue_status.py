@@ -12,11 +12,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple
 
+from msgspec.structs import replace
+
 from etcray.client.compare import ModRevision
 from etcray.client.core import calls, expiry, steps
-from etcray.client.core.requests import Range, TxnParts
+from etcray.client.core.requests import Delete, Operation, Put, Range, TxnParts
 from etcray.client.core.steps import BATCH_ITEMS_MAX, Context, Steps, Wait, when
-from etcray.client.errors import AccessDeniedError, CompactedError, ExhaustedError
+from etcray.client.errors import AccessDeniedError, CompactedError, ExhaustedError, NotFoundError
 from etcray.client.objects import codecs, queue_calls
 from etcray.client.objects.errors import (
     ItemCancelledError,
@@ -25,14 +27,18 @@ from etcray.client.objects.errors import (
     ResultTimeoutError,
 )
 from etcray.client.objects.queue_items import (
+    BRIEF_TTL_MS,
     SECOND_NS,
+    SHARING_SPAN_NS,
     Item,
     Layout,
     Policy,
     Record,
     count_in,
     due_ns_of,
+    encode_item,
     escaped,
+    has_id,
     holds,
     is_name,
     item_in,
@@ -80,6 +86,15 @@ class _Found(NamedTuple):
     pair: KeyValue | None = None
     """The pair of the item, or of its pack."""
 
+    @property
+    def record(self) -> Record | None:
+        return None if self.stored is None else record_in(self.stored)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the item has left the queue for good, which a dead letter has not."""
+        return (record := self.record) is not None and record.state in ("done", "cancelled")
+
 
 def _read_record(context: Context, layout: Layout, item_id: str) -> Steps[_Found]:
     found = yield from steps.send(context, calls.range(layout.records + escaped(item_id), None, {}))
@@ -92,37 +107,55 @@ def _read_record(context: Context, layout: Layout, item_id: str) -> Steps[_Found
 def _find(context: Context, layout: Layout, item_id: str) -> Steps[_Found]:
     for _ in range(LOOKS_MAX):
         found = yield from _read_record(context, layout, item_id)
-        if not found.name or (found.stored and record_in(found.stored).state in ("done", "cancelled")):
+        if not found.name or found.has_ended:
             return found
         with suppress(CompactedError):
-            return found._replace(pair=(yield from _item_pair(context, layout, found.name, found.revision)))
+            return (yield from _locate(context, layout, found))
     raise _too_busy(item_id)
 
 
-def _item_pair(context: Context, layout: Layout, name: bytes, revision: int) -> Steps[KeyValue | None]:
-    due = due_ns_of(name)
-    packs = layout.packs + stamp(max(0, due - BATCH_ITEMS_MAX)), layout.packs + stamp(due + 1)
-    *own, packed, active = yield from steps.read(
+def _locate(context: Context, layout: Layout, found: _Found) -> Steps[_Found]:
+    """Add the item's pair, or the record that it shares."""
+    name, revision, record = found.name, found.revision, found.record
+    put_at = due_ns_of(name)
+
+    def near(prefix: bytes, span: int, *, keys_only: bool) -> Range:
+        first, end = prefix + stamp(max(0, put_at - span)), prefix + stamp(put_at + 1)
+        return Range(first, end, keys_only=keys_only, revision=revision)
+
+    *own, shared, packed, active = yield from steps.read(
         context,
         *(Range(key, revision=revision) for key in (layout.ready + name, layout.dead + name)),
-        Range(layout.waiting_key(name, due), revision=revision),
-        Range(*packs, keys_only=True, revision=revision),
+        Range(layout.waiting_key(name, (record and record.due_ns) or put_at), revision=revision),
+        near(layout.shared_records, SHARING_SPAN_NS, keys_only=False),
+        near(layout.packs, BATCH_ITEMS_MAX, keys_only=True),
         Range(layout.active, prefix=True, keys_only=True, revision=revision),
     )
     for one in own:
         if one.kvs:
-            return one.kvs[0]
+            return found._replace(pair=one.kvs[0])
+    for stored in shared:
+        if record_in(stored).bit_of(name):
+            return found._replace(stored=None if (yield from expiry.is_overdue(context, stored)) else stored)
     keys = [*(layout.ready + name_in(pair.key) for pair in packed), *(pair.key for pair in active)]
-    start: bytes | None = layout.scheduled
-    while not (key := next((key for key in keys if holds(key, name)), None)):
-        if start is None:
-            return None
-        wanted = Range(
-            start, prefix_end(layout.scheduled), limit=PAGE_KEYS, keys_only=True, revision=revision
-        )
+    key = next((key for key in keys if holds(key, name)), None)
+    if key is None and (key := (yield from _search_delayed(context, layout, name, revision))) is None:
+        return found
+    return found._replace(
+        pair=calls.first((yield from steps.read(context, Range(key, revision=revision)))[0])
+    )
+
+
+def _search_delayed(context: Context, layout: Layout, name: bytes, revision: int) -> Steps[bytes | None]:
+    """The last resort, for an item whose due time is in no record."""
+    start, end = layout.scheduled, prefix_end(layout.scheduled)
+    while True:
+        wanted = Range(start, end, limit=PAGE_KEYS, keys_only=True, revision=revision)
         (page,) = yield from steps.read(context, wanted)
-        keys, start = [pair.key for pair in page], page.kvs[-1].key + b"\0" if page.more else None
-    return calls.first((yield from steps.read(context, Range(key, revision=revision)))[0])
+        key = next((pair.key for pair in page if holds(pair.key, name)), None)
+        if key is not None or not page.more:
+            return key
+        start = page.kvs[-1].key + b"\0"
 
 
 def _settled_find(context: Context, layout: Layout, item_id: str) -> Steps[_Found]:
@@ -135,6 +168,8 @@ def _settled_find(context: Context, layout: Layout, item_id: str) -> Steps[_Foun
                 yield from queue_calls.recover(context, layout)
                 return (yield from _find(context, layout, item_id))
         elif found.pair is None and found.stored is not None and not record_in(found.stored).state:
+            if not has_id(found.name):  # the record has told a due time, and no more
+                return found._replace(stored=None)
             # Its consumer does not know records. Without an end, this one would never expire.
             done = layout.put_record(found.name, Record(found.name.decode(), "done"), Policy().result_ttl_ms)
             yield from steps.commit(
@@ -185,7 +220,7 @@ def result(
             found = found._replace(
                 stored=events[0].kv if events and not events[0].is_delete else None, pair=None
             )
-        if found.stored is None or record_in(found.stored).state not in ("done", "cancelled"):
+        if not found.has_ended:
             found = yield from _settled_find(context, layout, item_id)
         now = _status_of(layout, codec, item_id, found)
         is_unfinished = now.state in ("waiting", "running")
@@ -203,16 +238,19 @@ def _result_of(now: ItemStatus) -> Any:
         case "cancelled":
             raise ItemCancelledError(Code.CANCELED, f"{what} was cancelled")
         case "unknown":
-            reasons = "it was never put, or its record has expired"
+            reasons = "it was never put, was deleted, or its record has expired"
             if is_name(now.id.encode()):
-                reasons += ", or it was put without id= and acknowledged without result="
+                reasons += f"; without id= and result=, that takes at most {BRIEF_TTL_MS // 1_000} s"
             raise ItemNotFoundError(Code.NOT_FOUND, f"{what} is unknown: {reasons}")
     raise ResultTimeoutError(Code.DEADLINE_EXCEEDED, f"{what} is still {now.state}")
 
 
 def cancel(context: Context, layout: Layout, item_id: str, policy: Policy) -> Steps[bool]:
+    unanswered = b""
     for _ in range(LOOKS_MAX):
         _, name, stored, pair = yield from _find(context, layout, item_id)
+        if unanswered and name and name != unanswered:  # a put has taken the id that this call has freed
+            return True
         if pair is None or pair.key.startswith(layout.dead):
             return stored is not None and record_in(stored).state == "cancelled"
         item = item_in(pair)
@@ -221,13 +259,34 @@ def cancel(context: Context, layout: Layout, item_id: str, policy: Policy) -> St
             record = layout.put_record(
                 name, Record(name.decode(), "cancelled", item.attempts, item.error), policy.result_ttl_ms
             )
-            answer, _ = yield from steps.commit(context, TxnParts().then(replacing(pair, record)))
+            answer, is_resent = yield from steps.commit(context, TxnParts().then(replacing(pair, record)))
+            unanswered = name if is_resent else unanswered
             if steps.as_txn(answer.responses[0]).succeeded:
                 return True
         elif pair.key.startswith(layout.ready):
             yield from queue_calls.split_ready(context, layout, pair, item, 1)
         else:
             yield from queue_calls.split_active(context, pair)
+    raise _too_busy(item_id)
+
+
+def discard(context: Context, layout: Layout, item_id: str) -> Steps[bool]:
+    """Deletes without a receipt, so that it works when the store is full."""
+    for _ in range(LOOKS_MAX):
+        found = yield from _settled_find(context, layout, item_id)
+        if found.stored is None or found.pair is not None:
+            return found.pair is None
+        stored, record = found.stored, record_in(found.stored)
+        change: Operation = Delete(stored.key)
+        if others := int(record.shared_by or "0", 16) & ~record.bit_of(found.name):
+            change = Put(
+                stored.key, encode_item(replace(record, shared_by=f"{others:x}")), lease=stored.lease
+            )
+        with suppress(NotFoundError):  # the record's lease has just expired
+            unchanged = when(ModRevision(stored.key) == stored.mod_revision)
+            answer, is_resent = yield from steps.commit(context, unchanged.then(change))
+            if answer.succeeded or (is_resent and record.state and not record.shared_by):
+                return True
     raise _too_busy(item_id)
 
 
