@@ -15,6 +15,12 @@ from __future__ import annotations
 
 from enum import IntEnum
 from typing import Final
+from urllib.parse import unquote
+
+from etcray_storage.protocol.own_keys import QUEUES
+
+QUEUE_PREFIX_BYTES_MAX: Final = 256
+"""An error shows this much of a queue's prefix."""
 
 
 class Code(IntEnum):
@@ -195,6 +201,25 @@ SUPERSEDED_CLUSTER: Final = _define(
 CATCHING_UP: Final = _define(
     71, Code.UNAVAILABLE, "etcray: this copy (--follow) is still fetching the keys of its source"
 )
+_CURE: Final = (
+    "let workers finish its items, or delete its dead letters, results or seen keys, or raise the quota with "
+    "`etcray config set`"
+)
+NO_ROOM: Final = _define(72, Code.RESOURCE_EXHAUSTED, f"etcray: no room in a queue: {_CURE}")
+
+
+class NoRoomError(EtcdError):
+    """NO_ROOM for one queue. The body of the replicated answer is `prefix`, that of the queue's keys."""
+
+    def __init__(self, prefix: bytes) -> None:
+        self.prefix = prefix[:QUEUE_PREFIX_BYTES_MAX]
+        name = unquote(self.prefix.removeprefix(QUEUES).removesuffix(b"/").decode(errors="replace"))
+        super().__init__(NO_ROOM.code, f"etcray: no room in queue {name!r}: {_CURE}", NO_ROOM.number)
+
+
+def error_of_answer(number: int, body: bytes) -> EtcdError:
+    """The error of a command that has failed."""
+    return NoRoomError(body) if number == NO_ROOM.number and body else error_by_number(number)
 
 
 class OperatingError(Exception):

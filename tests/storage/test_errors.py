@@ -79,6 +79,7 @@ NAMES = (
     "READ_ONLY",
     "SUPERSEDED_CLUSTER",
     "CATCHING_UP",
+    "NO_ROOM",
 )
 """In the order of their numbers, from 1. A new one goes to the end; none is ever taken out."""
 

@@ -18,7 +18,8 @@ Design
 `machine.StateMachine.apply` decodes an entry into batches, asks `sessions` whether each batch is new, and
 passes its commands to `handlers`: `operations`, `txn`, `counters` and `rate_limits` on the `mvcc` store,
 `leases`, `alarms`, `members`, `auth`, `quotas`, `control` and `version`. `validate` has the stateless request
-checks, which the gateways share, and `budget` limits what one command may read or delete.
+checks, which the gateways share, and `budget` limits what one command may read or delete. `queue_space`
+refuses the producers of queues before the store is full, and lets their workers go on when it is.
 
 Permissions are checked when a command is applied or a read is served (`access`, `key_set`), so a permission
 change takes effect for all clients at one log index.

@@ -7,7 +7,8 @@ member at a time: member 0 does not mean all.
 
 The exception is a NOSPACE that the leader raised from a member's report (`report_space`): it is marked as
 automatic, and cleared when there is space again. The mark is replicated, so the next leader knows it too. If
-a client raises the same alarm, the mark is removed; then only a client or the member's removal clears it.
+a client raises the same alarm, the mark is removed; then only a client or the member's removal clears it. The
+mark also says whether only the quota is exceeded, in which case `queue_space` lets workers go on.
 """
 
 from __future__ import annotations
@@ -40,6 +41,8 @@ Alarm = tuple[int, int]
 
 _BY_HAND = b""
 _BY_REPORT = b"\x01"
+_FOR_QUOTA = b"\x02"
+_AUTOMATIC = (_BY_REPORT, _FOR_QUOTA)
 
 
 class Alarms:
@@ -47,7 +50,7 @@ class Alarms:
 
     def __init__(self) -> None:
         self._raised: dict[Alarm, bytes] = {}
-        """How each was raised: `_BY_HAND` or `_BY_REPORT`."""
+        """How each was raised: `_BY_HAND`, or one of `_AUTOMATIC`."""
         self._dirty: set[Alarm] = set()
         self.effects: list[bytes] = []
         """The current entry's changes, for the state hash. `StateMachine` empties it before each entry."""
@@ -55,7 +58,11 @@ class Alarms:
         """The sorted (member, kind) pairs. Replaced as a whole, so any thread may read it."""
         self.by_report: frozenset[MemberId] = frozenset()
         """The members with an automatic NOSPACE alarm. Replaced as a whole."""
+        self.for_quota: frozenset[MemberId] = frozenset()
+        """Those of them whose disks have space. Replaced as a whole."""
         self.no_space = False
+        self.is_only_quota = False
+        """Whether every NOSPACE alarm is for the quota."""
         self.corrupt = False
         self.superseded = False
 
@@ -76,9 +83,10 @@ class Alarms:
     def report_space(self, report: SpaceReport) -> bytes:
         """Raise or clear a member's automatic NOSPACE; the body is empty. Raises TOO_MANY_REQUESTS."""
         alarm = (NOSPACE, report.member)
-        if report.low and alarm not in self._raised:
-            self._raise(alarm, _BY_REPORT)
-        elif not report.low and self._raised.get(alarm) == _BY_REPORT:
+        how = self._raised.get(alarm)
+        if report.low and (how is None or how in _AUTOMATIC):
+            self._raise(alarm, _FOR_QUOTA if report.is_quota else _BY_REPORT)
+        elif not report.low and how in _AUTOMATIC:
             self._set(alarm, None)
         return b""
 
@@ -117,7 +125,13 @@ class Alarms:
     def _update(self) -> None:
         self.all = tuple(sorted((MemberId(member), kind) for kind, member in self._raised))
         self.by_report = frozenset(
-            MemberId(member) for (_, member), how in self._raised.items() if how == _BY_REPORT
+            MemberId(member) for (_, member), how in self._raised.items() if how in _AUTOMATIC
+        )
+        self.for_quota = frozenset(
+            MemberId(member) for (_, member), how in self._raised.items() if how == _FOR_QUOTA
+        )
+        self.is_only_quota = all(
+            how == _FOR_QUOTA for (kind, _), how in self._raised.items() if kind == NOSPACE
         )
         self.no_space = any(kind == NOSPACE for kind, _ in self._raised)
         self.corrupt = any(kind == CORRUPT for kind, _ in self._raised)

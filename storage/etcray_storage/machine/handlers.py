@@ -17,7 +17,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from etcray_storage import errors
-from etcray_storage.errors import EtcdError, error_by_number
+from etcray_storage.errors import EtcdError, NoRoomError, error_by_number
 from etcray_storage.machine import counters, plain, plain_apply, rate_limits, validate
 from etcray_storage.machine.access import Access
 from etcray_storage.machine.alarms import Alarms
@@ -29,9 +29,10 @@ from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.members import Members
 from etcray_storage.machine.operations import check_put_applies, execute_delete_range, execute_put
 from etcray_storage.machine.plain import PlainOperation, PlainTxn
+from etcray_storage.machine.queue_space import QueueSpace, puts_into_queue
 from etcray_storage.machine.quotas import Quotas
 from etcray_storage.machine.source import Source
-from etcray_storage.machine.txn import execute_txn
+from etcray_storage.machine.txn import chosen_writes, execute_txn
 from etcray_storage.machine.version import Version
 from etcray_storage.mvcc.memory import references
 from etcray_storage.mvcc.memory.children import find_children
@@ -65,6 +66,7 @@ from etcray_storage.proto.rpc_pb2 import (
     MemberListRequest,
     PutRequest,
     RangeRequest,
+    RequestOp,
     TxnRequest,
 )
 from etcray_storage.protocol import versions, wire
@@ -97,6 +99,7 @@ from etcray_storage.protocol.commands import (
 )
 from etcray_storage.protocol.control import AddRemovals, SetSettings, decode_change
 from etcray_storage.protocol.limits import REQUEST_BYTES_MAX
+from etcray_storage.protocol.own_keys import QUEUES
 from etcray_storage.protocol.types import Index
 
 _TXN_OPS_UNLIMITED = REQUEST_BYTES_MAX
@@ -144,6 +147,7 @@ class Handlers:
         self._control = control
         self._access = Access(auth, store, leases)
         self.budget = Budget(store)
+        self.queue_space = QueueSpace(store, alarms, quotas, version)
         self.index = Index(0)
         """The index of the entry being applied."""
         self.may_reconfigure = False
@@ -264,7 +268,9 @@ class Handlers:
 
     def unchecked_txn(self, data: bytes, time_ms: int) -> tuple[int, bytes]:
         """This works like `command`, for a transaction. Call it only while no permission, alarm or quota
-        could refuse the transaction."""
+        could refuse the transaction; it checks the room of queues itself."""
+        if self._store.queues.weight and QUEUES in data and self.queue_space.is_crowded():
+            return self._answer(self._commands, CommandKind.TXN, data)
         txn = plain.read_txn(data)
         if txn is None:
             return self._answer(self._by_protobuf, CommandKind.TXN, data)
@@ -334,6 +340,8 @@ class Handlers:
             if self._auth.is_enabled:
                 check(request)
             return 0, execute(request)
+        except NoRoomError as full:
+            return full.number, full.prefix
         except EtcdError as refused:
             number = refused.number
         assert number > 0, f"an error without a number came from command or read kind {kind}"
@@ -341,9 +349,12 @@ class Handlers:
 
     # --- commands -----------------------------------------------------------------------------
     def _put(self, request: bytes | PutRequest) -> bytes:
-        self._refuse_write(needs_space=True)
-        if self._quotas.is_limited:
-            self._quotas.check_put(request)
+        if (of_queue := self._as_queue_txn(request)) is not None:
+            self._check_queue_txn(of_queue)
+        else:
+            self._refuse_write(needs_space=True)
+            if self._quotas.is_limited:
+                self._quotas.check_put(request)
         if isinstance(request, bytes):
             self._store.put_plain([request], 0, 1, self._clock.time_ms)
             return b""
@@ -368,19 +379,38 @@ class Handlers:
 
     def _txn(self, request: PlainTxn | TxnRequest) -> bytes:
         self.txns += 1
-        if self._quotas.is_limited:
+        is_of_queue = self.queue_space.is_in_force() and puts_into_queue(request)
+        if is_of_queue:
+            self._check_queue_txn(request)
+        elif self._quotas.is_limited:
             self._quotas.check_txn(request)
         if isinstance(request, PlainTxn):
-            self._refuse_write(needs_space=request.has_put())
+            self._refuse_write(needs_space=not is_of_queue and request.has_put())
             self._store.begin(self._clock.time_ms)
             body = plain_apply.execute_txn(self._store, self._leases, self.budget, request)
         else:
             validate.check_txn(request, _TXN_OPS_UNLIMITED)
-            self._refuse_write(needs_space=validate.has_put(request))
+            self._refuse_write(needs_space=not is_of_queue and validate.has_put(request))
             self._store.begin(self._clock.time_ms)
             body = execute_txn(self._store, self._leases, self.budget, request)
         self._store.end()
         return self._store.marked(references.TXN, body)
+
+    def _as_queue_txn(self, request: bytes | PutRequest) -> TxnRequest | None:
+        """The put as a transaction, if `queue_space` decides on it."""
+        key = request[2 : wire.plain_put(request)] if isinstance(request, bytes) else request.key
+        if not (key.startswith(QUEUES) and self.queue_space.is_in_force()):
+            return None
+        put = PutRequest.FromString(request) if isinstance(request, bytes) else request
+        return TxnRequest(success=[RequestOp(request_put=put)])
+
+    def _check_queue_txn(self, request: PlainTxn | TxnRequest) -> None:
+        self._refuse_write(needs_space=False)
+        if isinstance(request, PlainTxn):
+            self.queue_space.check(plain_apply.chosen_writes(self._store, request))
+        else:
+            validate.check_txn(request, _TXN_OPS_UNLIMITED)
+            self.queue_space.check(chosen_writes(self._store, request))
 
     def _add_with_ttl(self, request: AddRequest) -> bytes:
         return self._add(request, request.ttl_ms)
@@ -408,7 +438,7 @@ class Handlers:
         return b""
 
     def _grant(self, request: LeaseGrantRequest) -> bytes:
-        self._refuse_write(needs_space=True)
+        self._refuse_write(needs_space=not self.queue_space.may_grant(len(self._leases)))
         return self._leases.grant(request, self.index)
 
     def _revoke(self, request: LeaseRevokeRequest) -> bytes:

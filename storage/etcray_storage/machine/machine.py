@@ -58,12 +58,14 @@ from etcray_storage.protocol.commands import (
     Batch,
     BatchAnswer,
     CommandKind,
+    PrefixQuotas,
     ReadKind,
     decode_batch,
     decode_payload,
 )
 from etcray_storage.protocol.control import Control
 from etcray_storage.protocol.limits import CACHE_BYTES, MIB
+from etcray_storage.protocol.own_keys import QUEUES
 from etcray_storage.protocol.types import Entry, EntryKind, Index, MemberId, Membership, Term
 
 _PUT: Final = int(CommandKind.PUT)
@@ -199,6 +201,16 @@ class StateMachine:
         return self._alarms.by_report
 
     @property
+    def over_quota(self) -> frozenset[MemberId]:
+        """Those of them whose alarm is only for the quota. Needs no lock."""
+        return self._alarms.for_quota
+
+    @property
+    def quota_limits(self) -> PrefixQuotas:
+        """The quotas as the leader last set them. Needs no lock."""
+        return self._quotas.limits
+
+    @property
     def auth_changes(self) -> int:
         """Changes whenever users or roles change, or authentication is enabled or disabled."""
         return self._auth.revision << 1 | self._auth.is_enabled
@@ -324,10 +336,11 @@ class StateMachine:
         time_ms, is_own = self._clock.time_ms, batch.session == INTERNAL_SESSION
         kinds, requests = batch.kinds, batch.requests
         takes_any_write = self._takes_any_write()
+        checks_puts = _PUTS in kinds and self._may_overfill_queue(requests)
         position = 0
         while position < len(requests):
             kind = kinds[position]
-            if kind == _PUT and takes_any_write:
+            if kind == _PUT and takes_any_write and not checks_puts:
                 puts_end = len(kinds) - len(kinds[position:].lstrip(_PUTS))
                 count = store.put_plain(requests, position, puts_end, time_ms)
                 if count:  # the same empty answers that `_put` would give
@@ -346,6 +359,11 @@ class StateMachine:
             bodies.append(body)
             position += 1
         return BatchAnswer(batch.session, batch.sequence, revisions, numbers, bodies)
+
+    def _may_overfill_queue(self, requests: list[bytes]) -> bool:
+        if not (self._store.queues.weight and self._handlers.queue_space.is_crowded()):
+            return False
+        return any(QUEUES in request for request in requests)
 
     def _answers_by_reference(self) -> bool:
         return self._version.value >= versions.ANSWER_REFERENCES

@@ -42,6 +42,17 @@ def execute_txn(store: Store, leases: Leases, budget: Budget, txn: PlainTxn) -> 
     return _execute(store, txn, ranges)
 
 
+def chosen_writes(store: Store, txn: PlainTxn) -> dict[bytes, int | None]:
+    """The result equals that of `txn.chosen_writes`."""
+    operations: list[PlainOperation] = []
+    _choose(store, txn, operations)
+    writes: dict[bytes, int | None] = {}
+    for one in operations:
+        if one.kind != plain.RANGE:
+            writes[one.key] = len(one.value) if one.kind == plain.PUT else None
+    return writes
+
+
 def _choose(store: Store, txn: PlainTxn, chosen: list[PlainOperation]) -> None:
     """Evaluate the compares, and add the operations that will run to `chosen`."""
     txn.succeeded = all(_holds_for_all(store, compare) for compare in txn.compares)

@@ -9,7 +9,7 @@ as in etcd.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from etcray_storage import errors
@@ -21,6 +21,7 @@ from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.proto.rpc_pb2 import PutRequest, RequestOp, TxnRequest
 from etcray_storage.protocol import wire
 from etcray_storage.protocol.commands import PrefixQuotas, decode_prefix_quotas, encode_prefix_quotas
+from etcray_storage.protocol.own_keys import QUEUES
 from etcray_storage.support.gil import EVERY, yield_gil
 
 PART = "quota"
@@ -41,16 +42,25 @@ class Quotas:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._quotas: dict[bytes, int] = {}
+        self.store_bytes = 0
+        """The quota of the whole store, for `queue_space`; 0 if there is none, or it is not known yet."""
         self._is_dirty = False
         self.effects: list[bytes] = []
         """The current entry's changes, for the state hash."""
         self.is_limited = False
+        self.limits_queues = False
+        """Whether a prefix with a quota can hold keys of queues."""
 
     @property
     def all(self) -> tuple[PrefixUse, ...]:
         """Any thread may read this."""
         used = self._store.used
         return tuple(PrefixUse(prefix, used.get(prefix, 0), n) for prefix, n in self._quotas.items())
+
+    @property
+    def limits(self) -> PrefixQuotas:
+        """Any thread may read this."""
+        return PrefixQuotas(tuple(self._quotas.items()), self.store_bytes)
 
     def set(self, command: PrefixQuotas) -> bytes:
         """Replace all quotas."""
@@ -64,20 +74,21 @@ class Quotas:
         """Raises NO_SPACE if the put exceeds a quota. A `request` of type bytes is a `wire.plain_put`."""
         if isinstance(request, bytes):
             key_end = wire.plain_put(request)
-            self._check([(request[2:key_end], len(request) - key_end)])
+            self.check([(request[2:key_end], len(request) - key_end)])
         else:
-            self._check(_puts_of([RequestOp(request_put=request)]))
+            self.check(_puts_of([RequestOp(request_put=request)]))
 
     def check_txn(self, request: PlainTxn | TxnRequest) -> None:
         """Raises NO_SPACE."""
         if isinstance(request, PlainTxn):
             for operations in (request.success, request.failure):
-                self._check(_plain_puts_of(operations))
+                self.check(_plain_puts_of(operations))
         else:
-            self._check(_puts_of(request.success))
-            self._check(_puts_of(request.failure))
+            self.check(_puts_of(request.success))
+            self.check(_puts_of(request.failure))
 
-    def _check(self, puts: Iterable[_Put]) -> None:
+    def check(self, puts: Iterable[_Put], unless_over: Sequence[bytes] = ()) -> None:
+        """Raises NO_SPACE, except for a quota whose prefix holds one of the keys `unless_over`."""
         more = dict.fromkeys(self._quotas, 0)
         for key, value_bytes in puts:
             prefixes = [prefix for prefix in self._quotas if key.startswith(prefix)]
@@ -87,14 +98,16 @@ class Quotas:
                 for prefix in prefixes:
                     more[prefix] += len(key) + value_bytes - before
         for prefix, growth in more.items():
-            if growth > 0 and self._store.used[prefix] + growth > self._quotas[prefix]:
+            is_exceeded = growth > 0 and self._store.used[prefix] + growth > self._quotas[prefix]
+            if is_exceeded and not any(key.startswith(prefix) for key in unless_over):
                 raise error_by_number(errors.NO_SPACE.number)
 
     # --- usage --------------------------------------------------------------------------------
     def _adopt(self, command: PrefixQuotas) -> None:
-        self._quotas = dict(command.quotas)
+        self._quotas, self.store_bytes = dict(command.quotas), command.store_bytes
         self._store.used = {prefix: self._measure(prefix) for prefix in self._quotas}
         self.is_limited = bool(self._quotas)
+        self.limits_queues = any(one.startswith(QUEUES) or QUEUES.startswith(one) for one in self._quotas)
 
     def _measure(self, prefix: bytes) -> int:
         end = prefix.rstrip(b"\xff")
@@ -112,7 +125,7 @@ class Quotas:
         if not self._is_dirty:
             return []
         self._is_dirty = False
-        return [StateItem(PART, b"", encode_prefix_quotas(PrefixQuotas(tuple(self._quotas.items()))))]
+        return [StateItem(PART, b"", encode_prefix_quotas(self.limits))]
 
     def restore(self, items: list[StateItem]) -> None:
         """Load the quotas; the keys must be restored first."""

@@ -87,6 +87,23 @@ def execute_txn(store: Store, leases: Leases, budget: Budget, request: TxnReques
         store.index.surveyed.clear()
 
 
+def chosen_writes(store: Store, request: TxnRequest) -> dict[bytes, int | None]:
+    """The size of each value that the transaction would put now, and None for each single key that it would
+    delete. The request has passed `validate.check_txn`."""
+    writes: dict[bytes, int | None] = {}
+    paths = [_choose(store, request, _evaluate_overlapping(store, request))]
+    for path in paths:
+        paths += path.nested
+        for op in path.ops:
+            if op.HasField("request_put"):
+                put = op.request_put
+                kept = store.index.pair(put.key) if put.ignore_value else b""
+                writes[put.key] = pairs.value_size(kept) if kept else len(put.value)
+            elif op.HasField("request_delete_range") and not op.request_delete_range.range_end:
+                writes[op.request_delete_range.key] = None
+    return writes
+
+
 def _survey_overlapping(store: Store, requests: list[RangeRequest]) -> None:
     old = [request for request in requests if request.range_end and request.revision > 0]
     ranges = [(request.key, request.range_end) for request in old]

@@ -139,8 +139,8 @@ class BatchAnswer(msgspec.Struct, frozen=True, array_like=True, gc=False):
     errors: list[int]
     """0, or the number of an `errors.EtcdError`."""
     bodies: list[bytes]
-    """Each response message without its header; empty for an error. The gateway prepends the header, which
-    names the member and the term."""
+    """Each response message without its header. The gateway prepends the header, which names the member and
+    the term. For an error it is empty, or as `errors.error_of_answer` reads it."""
 
 
 class ReadKind(IntEnum):
@@ -252,6 +252,8 @@ class SpaceReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     member: MemberId
     low: bool
+    is_quota: bool = False
+    """Only the quota is exceeded, and the disk has space. Since cluster version QUEUE_SPACE."""
 
 
 class ByUser(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -337,6 +339,8 @@ class PrefixQuotas(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     quotas: tuple[tuple[bytes, int], ...]
     """Prefixes, and the bytes that their keys and values may take."""
+    store_bytes: int = 0
+    """The quota of the whole store, or 0. Since cluster version QUEUE_SPACE."""
 
 
 _Number = Annotated[int, msgspec.Meta(ge=0, le=1 << 61)]
@@ -478,7 +482,6 @@ decode_space_report = msgspec.msgpack.Decoder(SpaceReport).decode
 encode_auth = msgspec.msgpack.Encoder().encode
 decode_by_user = msgspec.msgpack.Decoder(ByUser).decode
 decode_auth_enable = msgspec.msgpack.Decoder(AuthEnable).decode
-encode_prefix_quotas = msgspec.msgpack.Encoder().encode
 encode_cluster_version = msgspec.msgpack.Encoder().encode
 decode_version = msgspec.msgpack.Decoder(int).decode
 decode_source_changes = msgspec.msgpack.Decoder(SourceChanges).decode
@@ -486,6 +489,11 @@ decode_prefix_quotas = msgspec.msgpack.Decoder(PrefixQuotas).decode
 decode_credentials = msgspec.msgpack.Decoder(Credentials).decode
 decode_permission_check = msgspec.msgpack.Decoder(PermissionCheck).decode
 decode_readable = msgspec.msgpack.Decoder(Readable).decode
+
+
+def encode_prefix_quotas(command: PrefixQuotas) -> bytes:
+    """A `store_bytes` of 0 is left out, because the state hash of earlier cluster versions covers this."""
+    return msgspec.msgpack.encode(command if command.store_bytes else [command.quotas])
 
 
 def is_reconfiguration(batch: Batch) -> bool:

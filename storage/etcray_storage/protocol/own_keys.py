@@ -19,6 +19,7 @@ from typing import Final
 OWN_PREFIX: Final = b"/etcray/"
 SHARED_RECEIPTS: Final = OWN_PREFIX + b"receipts/"
 RECEIPTS: Final = b".etcray/"
+QUEUES: Final = OWN_PREFIX + b"queues/"
 
 _RECEIPT_END: Final = re.escape(RECEIPTS.decode()) + "[0-9a-f]+-[0-9]+"
 _RECEIPT_KEY: Final = re.compile(_RECEIPT_END.encode() + rb"\Z")
@@ -36,6 +37,12 @@ def is_receipt_sql(key_text: str) -> str:
     """`is_receipt` as a condition on a key's text, which is NULL unless the key is UTF-8."""
     return f"""CASE WHEN contains({key_text}, '{RECEIPTS.decode()}')
         THEN regexp_matches({key_text}, '{_RECEIPT_END}$') ELSE false END"""
+
+
+def count_in(key: bytes) -> int:
+    """The number of items at this key of a queue. The name of a pack ends with `+COUNT`."""
+    count = key[-4:].partition(b"+")[2]
+    return int(count) if count.isdigit() else 1
 
 
 def hides_own_keys(prefix: bytes) -> bool:

@@ -19,6 +19,7 @@ begins at FIRST, and an entry is always applied by the rules of the version at w
     9   the command CONTROL, and the records that it leaves
     10  the command ADD
     11  deadlines of keys; the commands EXPIRE_KEYS, ADD_WITH_TTL and ADMIT
+    12  the rule of `machine.queue_space`; the quota, and whether it is why NOSPACE is raised, are replicated
 """
 
 from __future__ import annotations
@@ -39,10 +40,11 @@ CLOCK_STEPS: Final = 8
 CONTROL_RECORDS: Final = 9
 ADDITIONS: Final = 10
 DEADLINES: Final = 11
+QUEUE_SPACE: Final = 12
 FLOOR: Final = 10
 """The lowest at which a cluster serves. Every release that may run beside this one supports it, so a quorum
 is enough to raise a cluster to it, and it cannot be held back."""
-NEWEST: Final = 11
+NEWEST: Final = 12
 """The highest that this release supports."""
 
 COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {

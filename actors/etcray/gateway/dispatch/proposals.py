@@ -36,6 +36,7 @@ from etcray_storage.errors import (
     TIMEOUT,
     EtcdError,
     error_by_number,
+    error_of_answer,
 )
 from etcray_storage.protocol import commands, limits
 from etcray_storage.protocol.commands import BatchAnswer, CommandKind, ReadKind
@@ -321,7 +322,7 @@ class Proposals:
         for at in range(flight.expired, len(flight.commands)):
             command = flight.commands[at]
             self._waiting_bytes -= len(command.request)
-            error = error_by_number(errors[at]) if errors[at] else None
+            error = error_of_answer(errors[at], bodies[at]) if errors[at] else None
             results.append(Result(command.ticket, error, revisions[at], bodies[at], member, term))
         return results
 

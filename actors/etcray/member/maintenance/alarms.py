@@ -2,9 +2,10 @@
 
 CORRUPT is raised for a member whose state differs from the others' (see `reports`), and stays until a user
 disarms it. NOSPACE is raised for a member with little free disk space, and for the leader when the keys
-exceed the quota. It is cleared when there is space again. Both steps use `SpaceReport`, so the state machine
-knows which alarms are automatic: one that a user raised is never cleared here. If a user disarms one, it
-returns while the disk is still full, as in etcd, but not between the two thresholds.
+exceed the quota. It is cleared when there is space again. The report says which of the two is the cause, and
+a full disk goes first. Both steps use `SpaceReport`, so the state machine knows which alarms are automatic:
+one that a user raised is never cleared here. If a user disarms one, it returns while the disk is still full,
+as in etcd, but not between the two thresholds.
 
 An alarm affects every client, so it lasts only while its member confirms it:
 
@@ -26,6 +27,7 @@ from etcray.member.maintenance.reports import PeerReports
 from etcray.protocol.member import QUOTA_ENOUGH_PERCENT
 from etcray.raft.config import beyond_heartbeats
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest
+from etcray_storage.protocol import versions
 from etcray_storage.protocol.commands import CommandKind, SpaceReport, encode_member_command
 from etcray_storage.protocol.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES
 from etcray_storage.protocol.types import MemberId
@@ -78,24 +80,26 @@ class AlarmMonitor:
             if machine.is_removed(member):
                 self._clear(kind, member)
         for member in members:
-            low = self._is_low(member)
-            if low and (NOSPACE, member) not in raised:
-                self._report_space(member, low=True)
-            elif low is False and member in machine.low_on_space:
-                self._report_space(member, low=False)
+            stated = SpaceReport(member, member in machine.low_on_space, member in machine.over_quota)
+            is_by_hand = (NOSPACE, member) in raised and not stated.low
+            if not is_by_hand and (wanted := self._space_of(stated, machine.cluster_version)) != stated:
+                self._commands.propose(
+                    (NOSPACE, member, wanted.low), CommandKind.SPACE, encode_member_command(wanted)
+                )
 
-    def _is_low(self, member: MemberId) -> bool | None:
-        """Whether the member is low on space. None between the two thresholds, or without a report."""
+    def _space_of(self, stated: SpaceReport, version: int) -> SpaceReport:
+        """What should be stated. Nothing changes between the two thresholds, or without a report."""
+        member = stated.member
         free = self._known_free_bytes(member)
         if free is None:
-            return None
+            return stated
         live, quota = 0, self.quota_bytes
         if quota and member == self._member:
             live = self._live_bytes()
-        if free < DISK_FREE_LOW_BYTES or live > quota:
-            return True
-        is_enough = free >= DISK_FREE_ENOUGH_BYTES and live * 100 <= quota * QUOTA_ENOUGH_PERCENT
-        return False if is_enough else None
+        if free < (DISK_FREE_ENOUGH_BYTES if stated.low and not stated.is_quota else DISK_FREE_LOW_BYTES):
+            return SpaceReport(member, low=True)
+        low = live * 100 > quota * (QUOTA_ENOUGH_PERCENT if stated.low else 100)
+        return SpaceReport(member, low, is_quota=low and version >= versions.QUEUE_SPACE)
 
     def _known_free_bytes(self, member: MemberId) -> float | None:
         """The member's free disk space; None until it has had time to report. A silent member counts as
@@ -114,7 +118,3 @@ class AlarmMonitor:
         request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=member)
         request.alarm = kind  # type: ignore[assignment]
         self._commands.propose((kind, member, False), CommandKind.ALARM, request.SerializeToString())
-
-    def _report_space(self, member: MemberId, *, low: bool) -> None:
-        report = encode_member_command(SpaceReport(member, low))
-        self._commands.propose((NOSPACE, member, low), CommandKind.SPACE, report)

@@ -1,4 +1,4 @@
-"""Proposes the commands that make the replicated state follow the settings: the cluster version, prefix
+"""Proposes the commands that make the replicated state follow the settings: the cluster version, the
 quotas and auto-compaction."""
 
 from __future__ import annotations
@@ -127,8 +127,9 @@ class LeaderDuties:
                 )
 
     def _limit_prefixes(self, machine: StateMachine) -> None:
-        """Replicate the configured prefix quotas."""
+        """Replicate the configured quotas."""
         quotas = tuple((prefix.encode(), size) for prefix, size in self._upkeep.prefix_quotas)
-        if quotas != tuple(one[::2] for one in machine.prefix_quotas) and self._commands.leads:
-            wanted = encode_prefix_quotas(PrefixQuotas(quotas))
-            self._commands.propose("prefix quotas", CommandKind.PREFIX_QUOTAS, wanted)
+        bounds_queues = machine.cluster_version >= versions.QUEUE_SPACE
+        wanted = PrefixQuotas(quotas, self._upkeep.quota_bytes if bounds_queues else 0)
+        if wanted != machine.quota_limits and self._commands.leads:
+            self._commands.propose("prefix quotas", CommandKind.PREFIX_QUOTAS, encode_prefix_quotas(wanted))

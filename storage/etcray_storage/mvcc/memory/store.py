@@ -26,9 +26,11 @@ from etcray_storage.mvcc.memory.cache import ValueCache
 from etcray_storage.mvcc.memory.change import Changes, ChangeWriter, RecentChanges
 from etcray_storage.mvcc.memory.freeable import FIELD_BYTES, Freeable, stored_bytes
 from etcray_storage.mvcc.memory.key_index import AHEAD, KeyIndex, KeyRecord, record_of, reference_of
+from etcray_storage.mvcc.memory.queue_use import QueueUse
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, SUPERSEDED, LoadedRows, Point, RevisionRow, ValueReader
 from etcray_storage.protocol import wire
 from etcray_storage.protocol.limits import CACHE_BYTES, MIB
+from etcray_storage.protocol.own_keys import QUEUES
 from etcray_storage.support.gil import EVERY, yield_gil
 
 FIRST_REVISION: Final = 1
@@ -85,6 +87,7 @@ class Store:
         self.freeable = Freeable()
         self.current_bytes: i64 = 0
         """About what the keys that exist now count towards the quota."""
+        self.queues = QueueUse()
         self.used: dict[bytes, int] = {}
         """The bytes of the pairs under each prefix with a quota. `Quotas` adds the prefixes; every change
         updates them."""
@@ -320,6 +323,8 @@ class Store:
         self.current_bytes += stored_bytes(len(pair)) - stored_bytes(before)
         if before:
             self.freeable.add(main, len(key), before, not pair)
+        if key.startswith(QUEUES):
+            self.queues.changed(key, before, len(pair))
         if len(self.used):
             for prefix in self.used:
                 if key.startswith(prefix):
@@ -395,6 +400,8 @@ class Store:
                 if len(pair) > len(SUPERSEDED):
                     self.cache.changed(key, b"", pair)
                     self.current_bytes += stored_bytes(pairs.size(pair))
+                    if key.startswith(QUEUES):
+                        self.queues.changed(key, 0, pairs.size(pair))
                 elif pair:
                     superseded[key] = len(key) + value_sizes[place] + FIELD_BYTES
             yield rows
