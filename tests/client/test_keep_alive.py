@@ -14,6 +14,8 @@ from etcray.client.core.leases import (
     KeepAliveSchedule,
     OwnedLease,
 )
+from etcray.client.results import LeaseResult
+from etcray_storage.lineage import first_revision
 
 
 def schedule_of(*leases: OwnedLease) -> KeepAliveSchedule:
@@ -43,7 +45,7 @@ def test_leases_that_are_nearly_due_join_the_round_most_urgent_first() -> None:
 def test_deadline_counts_from_when_the_renewal_was_sent() -> None:
     lease = lease_of(30)
     schedule = schedule_of(lease)
-    assert schedule.answered([1], {1: 30}, sent_at=10.0, now=11.0) == []
+    assert schedule.answered([1], {1: LeaseResult(1, 30)}, sent_at=10.0, now=11.0) == []
     assert lease.deadline == 40.0
     assert schedule.take_expired(39.9) == []
     assert schedule.take_expired(40.0) == [lease]
@@ -53,7 +55,7 @@ def test_deadline_counts_from_when_the_renewal_was_sent() -> None:
 def test_server_that_does_not_know_the_lease_ends_it_at_once() -> None:
     lease = lease_of(30)
     schedule = schedule_of(lease)
-    assert schedule.answered([1], {1: 0}, sent_at=10.0, now=10.0) == [lease]
+    assert schedule.answered([1], {1: LeaseResult(1, 0)}, sent_at=10.0, now=10.0) == [lease]
     assert schedule.seconds_to_next(10.0) is None
 
 
@@ -77,7 +79,7 @@ def test_removed_lease_is_neither_renewed_nor_lost() -> None:
     schedule.remove(lease)
     schedule.remove(lease)
     assert (schedule.due(1000.0, 10), schedule.take_expired(1000.0)) == ([], [])
-    assert schedule.answered([1], {1: 30}, sent_at=10.0, now=10.0) == []
+    assert schedule.answered([1], {1: LeaseResult(1, 30)}, sent_at=10.0, now=10.0) == []
     assert lease.deadline == 30.0
 
 
@@ -100,6 +102,31 @@ def test_leases_live_on_while_a_server_answers_within_two_attempts(
             now += schedule.attempt_seconds()
             assert schedule.answered(due, {}, now, now) == []
         else:
-            assert schedule.answered(due, {number: ttls[number - 1] for number in due}, now, now) == []
+            assert (
+                schedule.answered(due, {one: LeaseResult(one, ttls[one - 1]) for one in due}, now, now) == []
+            )
             now += latency
         was_failure = fails and not was_failure
+
+
+@given(st.integers(1, 10**14), st.integers(0, 10**6), st.integers(0, 2 * 10**12), st.booleans())
+def test_a_lease_outlives_a_migration_but_not_a_restore(
+    revision: int, writes: int, now_ms: int, is_renewed_before: bool
+) -> None:
+    backup = max(1, revision - writes)
+    lost_by_answer = {
+        (7, revision + writes * 10**6): False,
+        (7, backup): False,
+        (8, revision + writes): False,
+        (8, first_revision(backup, now_ms)): True,
+        (8, revision - 1): True,
+    }
+    for (cluster_id, now), is_lost in lost_by_answer.items():
+        lease = lease_of(30)
+        schedule, before = schedule_of(lease), LeaseResult(1, 30, 7, revision)
+        if is_renewed_before:
+            assert schedule.answered([1], {1: before}, 1.0, 1.0) == []
+        else:
+            lease.granted = before
+        lost = schedule.answered([1], {1: LeaseResult(1, 30, cluster_id, now)}, 10.0, 10.0)
+        assert (lost, len(schedule)) == (([lease], 0) if is_lost else ([], 1))

@@ -97,6 +97,9 @@ class LeaseResult:
     id: int
     ttl: int
     """The granted TTL in seconds, which is at least the server's minimum."""
+    cluster_id: int = 0
+    revision: int = 0
+    """The cluster that has granted or renewed the lease, and its revision then; both 0 if unknown."""
 
 
 @dataclass(frozen=True, slots=True)

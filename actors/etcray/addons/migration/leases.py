@@ -150,6 +150,6 @@ class Leases:
             if not answers:
                 return
             with self._lock:
-                for lease, ttl in map(calls.keep_alive_answer, answers):
-                    if lease in self._due:
-                        self._due[lease] = sent_at + ttl / 3
+                for renewed in map(calls.keep_alive_answer, answers):
+                    if renewed.id in self._due:
+                        self._due[renewed.id] = sent_at + renewed.ttl / 3

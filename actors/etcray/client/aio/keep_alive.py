@@ -15,6 +15,7 @@ from etcray.client.core.forks import ProcessBound
 from etcray.client.core.leases import KeepAliveSchedule, OwnedLease
 from etcray.client.core.retry import EndpointRotation
 from etcray.client.errors import CallError
+from etcray.client.results import LeaseResult
 from etcray_storage.protocol.limits import KEEP_ALIVE_LEASES_MAX
 
 
@@ -123,20 +124,20 @@ class _LoopRenewer:
         """Renew these leases on one stream; the server responds in order."""
         sent_at = time.monotonic()
         endpoint = self._endpoints.current
-        ttls: dict[int, int] = {}
+        answers: dict[int, LeaseResult] = {}
         stream: Stream | None = None
         try:
             stream = await self._channels.stream(endpoint, calls.KEEP_ALIVE_METHOD, seconds=timeout)
             for number, lease_id in enumerate(lease_ids, 1):
                 stream.send(calls.keep_alive_message(lease_id), is_last=number == len(lease_ids))
             async for data in stream:
-                lease_id, ttl = calls.keep_alive_answer(data)
-                ttls[lease_id] = ttl
+                answer = calls.keep_alive_answer(data)
+                answers[answer.id] = answer
         except CallError as error:
             self._endpoints.after_failure(error.code, endpoint)
             if stream is not None:
                 stream.failed(error)
-        for lease in self.schedule.answered(lease_ids, ttls, sent_at, time.monotonic()):
+        for lease in self.schedule.answered(lease_ids, answers, sent_at, time.monotonic()):
             lease.set_lost()
 
 

@@ -13,7 +13,7 @@ from etcray.client import results
 from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.keep_alive import Loss, Owner
 from etcray.client.core import calls, task_ends
-from etcray.client.core.leases import OnLost, OwnedLease, logger, should_raise_loss
+from etcray.client.core.leases import OnLost, OwnedLease, continues, logger, should_raise_loss
 from etcray.client.errors import EtcrayError, LeaseLostError, NotAnsweredError, NotFoundError
 from etcray.client.objects.handles import SingleUser
 from etcray_storage import errors as store
@@ -43,12 +43,12 @@ class AsyncGrantedLease(OwnedLease):
         """Renew the lease now and return the new TTL. Raises LeaseLostError if it no longer exists."""
         self.check_process()
         sent_at = time.monotonic()
-        ttl = await self._client._call(calls.keep_alive(self.id))
-        if ttl <= 0:
+        renewed = await self._client._call(calls.keep_alive(self.id))
+        if not continues(self.granted, renewed):
             self.set_lost()
             raise self.loss()
-        self.deadline, self._is_copy = sent_at + ttl, False
-        return ttl
+        self.granted, self.deadline, self._is_copy = renewed, sent_at + renewed.ttl, False
+        return renewed.ttl
 
     async def keep_alive(self, on_lost: OnLost | None = None) -> None:
         """Renew the lease in the background until it is revoked or the client is closed. In a Ray task, the
@@ -134,7 +134,9 @@ async def call_once(client: AsyncCaller, call: calls.Call[T]) -> T | None:
 async def grant(client: AsyncCaller, ttl: int, lease_id: int = 0) -> AsyncGrantedLease:
     granted_at = time.monotonic()
     granted = await client._call(calls.grant_lease(ttl, lease_id))
-    return AsyncGrantedLease(client, granted.id, granted.ttl, granted_at + granted.ttl)
+    lease = AsyncGrantedLease(client, granted.id, granted.ttl, granted_at + granted.ttl)
+    lease.granted = granted
+    return lease
 
 
 async def find(client: AsyncCaller, lease_id: int) -> AsyncGrantedLease:

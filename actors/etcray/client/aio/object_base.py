@@ -46,7 +46,7 @@ async def _perform(client: AsyncCaller, step: calls.Call[Any] | Pause | Wait | K
             return await _wait(client, step)
         case Keep():
             lease = AsyncGrantedLease(client, step.granted.id, step.granted.ttl, step.deadline)
-            lease.has_standby = step.has_standby
+            lease.granted, lease.has_standby = step.granted, step.has_standby
             await lease.keep_alive()
             if step.has_standby:
                 access = client.endpoints, client.timeout, client._tls_options, client._identity

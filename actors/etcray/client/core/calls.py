@@ -133,7 +133,7 @@ def grant_lease(ttl: int, lease_id: int) -> Call[results.LeaseResult]:
         "Lease/LeaseGrant",
         rpc_pb2.LeaseGrantRequest(TTL=ttl, ID=lease_id),
         rpc_pb2.LeaseGrantResponse,
-        lambda answer: results.LeaseResult(answer.ID, answer.TTL),
+        _lease_result,
         writes=lease_id != 0,
     )
 
@@ -150,28 +150,25 @@ def revoke_lease(lease_id: int) -> Call[int]:
     )
 
 
+def _lease_result(answer: rpc_pb2.LeaseGrantResponse | rpc_pb2.LeaseKeepAliveResponse) -> results.LeaseResult:
+    return results.LeaseResult(answer.ID, answer.TTL, answer.header.cluster_id, answer.header.revision)
+
+
 KEEP_ALIVE_METHOD: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 
 
-def keep_alive(lease_id: int) -> Call[int]:
-    """Returns the TTL, or 0 if there is no such lease. The RPC is a stream, but with one message in each
+def keep_alive(lease_id: int) -> Call[results.LeaseResult]:
+    """The TTL is 0 if there is no such lease. The RPC is a stream, but with one message in each
     direction it is the same on the wire as a unary call."""
-    return Call(
-        KEEP_ALIVE_METHOD,
-        keep_alive_message(lease_id),
-        lambda answer: keep_alive_answer(answer)[1],
-        writes=False,
-    )
+    return Call(KEEP_ALIVE_METHOD, keep_alive_message(lease_id), keep_alive_answer, writes=False)
 
 
 def keep_alive_message(lease_id: int) -> bytes:
     return rpc_pb2.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
 
 
-def keep_alive_answer(answer: bytes) -> tuple[int, int]:
-    """Lease id and TTL."""
-    message = rpc_pb2.LeaseKeepAliveResponse.FromString(answer)
-    return message.ID, message.TTL
+def keep_alive_answer(answer: bytes) -> results.LeaseResult:
+    return _lease_result(rpc_pb2.LeaseKeepAliveResponse.FromString(answer))
 
 
 def time_to_live(lease_id: int, keys: bool) -> Call[results.TimeToLiveResult]:

@@ -4,6 +4,10 @@
 A lease is renewed after a third of its TTL. It counts as lost if the server says so, or if a full TTL has
 gone by since the last renewal that succeeded was *sent*: the server starts counting when it receives
 it, so the client gives up before, never after, the server does.
+
+It is also lost if a restored cluster renews it. That cluster has the lease with the keys of an earlier time:
+a lock that was released since, or items that are finished, and perhaps not the lock that is held now. Those
+keys go only if the lease expires. A cluster that was migrated continues the revisions, and keeps its leases.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ from typing import Final, Protocol
 
 from etcray.client.core.forks import PARENT, ProcessBound
 from etcray.client.errors import LeaseLostError
+from etcray.client.results import LeaseResult
 from etcray_storage.errors import Code
 
 logger = logging.getLogger("etcray.client")
@@ -32,6 +37,16 @@ ATTEMPT_SECONDS_MAX: Final = 5.0
 RETRY_SECONDS: Final = 0.1
 EARLY_SHARE: Final = 0.1
 """A lease may be renewed early by this share of its interval, so that many leases share a round."""
+REVISION_STEP_MAX: Final = 10_000_000
+"""A larger step between two renewals, to another cluster, is taken for the bump of a restore."""
+
+
+def continues(before: LeaseResult, renewed: LeaseResult) -> bool:
+    """Whether the renewed lease exists, and is still the one that was granted or renewed `before`."""
+    is_same_cluster = before.cluster_id in (0, renewed.cluster_id)
+    return renewed.ttl > 0 and (
+        is_same_cluster or 0 <= renewed.revision - before.revision <= REVISION_STEP_MAX
+    )
 
 
 class Flag(Protocol):
@@ -54,6 +69,8 @@ class OwnedLease(ProcessBound):
         self.id = lease_id
         self.ttl = ttl
         """Seconds that the server granted."""
+        self.granted = LeaseResult(lease_id, ttl)
+        """The last answer to its grant or to a renewal."""
         self.deadline = deadline
         """When the lease expires without a renewal, on this process's monotonic clock."""
         self.is_abandoned = False
@@ -254,23 +271,23 @@ class KeepAliveSchedule:
         return min(max(shortest / ATTEMPTS_PER_TTL, ATTEMPT_SECONDS_MIN), ATTEMPT_SECONDS_MAX)
 
     def answered(
-        self, due: Iterable[int], ttls: Mapping[int, int], sent_at: float, now: float
+        self, due: Iterable[int], answers: Mapping[int, LeaseResult], sent_at: float, now: float
     ) -> list[OwnedLease]:
-        """Record the TTLs that the server returned for renewals sent at `sent_at`; `ttls` lacks the
-        unanswered ones. Removes and returns the leases that no longer exist."""
+        """Record the answers to renewals sent at `sent_at`, of which some may be missing. Removes and returns
+        the leases that are lost."""
         lost = []
         for lease_id in due:
-            kept, ttl = self._kept.get(lease_id), ttls.get(lease_id)
+            kept, answer = self._kept.get(lease_id), answers.get(lease_id)
             if kept is None:
                 continue  # it was removed in the meantime
-            if ttl is None or (lease := kept.lease()) is None:
+            if answer is None or (lease := kept.lease()) is None:
                 kept.next_renewal = now + RETRY_SECONDS
-            elif ttl <= 0:
+            elif not continues(lease.granted, answer):
                 lost += self._drop(lease_id)
             else:
-                kept.ttl = ttl
-                kept.deadline = lease.deadline = sent_at + ttl
-                kept.next_renewal = sent_at + ttl / RENEWALS_PER_TTL
+                kept.ttl, lease.granted = answer.ttl, answer
+                kept.deadline = lease.deadline = sent_at + answer.ttl
+                kept.next_renewal = sent_at + answer.ttl / RENEWALS_PER_TTL
         return lost
 
     def take_expired(self, now: float) -> list[OwnedLease]:

@@ -18,7 +18,6 @@ from etcray.client.core import calls, leases, steps
 from etcray.client.core.leases import OwnedLease
 from etcray.client.core.steps import Context, Keep, SpareLease, Steps
 from etcray.client.errors import EtcrayError, NotAnsweredError, UnavailableError
-from etcray.client.results import LeaseResult
 from etcray_storage.errors import Code
 
 T = TypeVar("T")
@@ -56,8 +55,9 @@ def take_spare(
             continue
         if now + spare.granted.ttl - spare.deadline <= min(spare.granted.ttl * share_max, seconds_max):
             return spare
-        if (yield from steps.send(context, calls.keep_alive(lease_id))) > 0:
-            return spare._replace(deadline=now + spare.granted.ttl)
+        renewed = yield from steps.send(context, calls.keep_alive(lease_id))
+        if leases.continues(spare.granted, renewed):
+            return spare._replace(granted=renewed, deadline=now + spare.granted.ttl)
     return None
 
 
@@ -166,8 +166,7 @@ class Loan:
         except BaseException:
             self._unended.append(lease)
             raise
-        granted = LeaseResult(lease.id, lease.ttl)
-        spare = SpareLease((b"", self._ttl), granted, lease.deadline, self._reused_until)
+        spare = SpareLease((b"", self._ttl), lease.granted, lease.deadline, self._reused_until)
         if not (self._is_reusable() and add_spare(self._context.receipts.spare_leases, spare)):
             with suppress(EtcrayError):  # the release has succeeded, and the lease will expire
                 yield calls.revoke_lease(lease.id)

@@ -327,7 +327,7 @@ def kept_lease(context: Context, ttl: int, *, has_standby: bool = False) -> Step
         if context.clock() - asked_at < granted.ttl / 2:
             break
         asked_at = context.clock()
-        if (yield from send(context, calls.keep_alive(granted.id))) > 0:
+        if (yield from send(context, calls.keep_alive(granted.id))).ttl > 0:
             break
     lease: OwnedLease = yield Keep(granted, asked_at + granted.ttl, has_standby)
     return lease
@@ -552,6 +552,13 @@ class IfAbsent(Nested):
         self.key = key
 
 
+class Unless(Nested):
+    """Runs the operations if the condition does not hold."""
+
+    def __init__(self, condition: Condition, *operations: Operation) -> None:
+        super().__init__(when(condition).otherwise(*operations))
+
+
 def distinct(operations: Iterable[AnOperation]) -> list[AnOperation]:
     """Keep only the first `IfAbsent` of each key, because a transaction may not name a key in two puts."""
     kept: dict[bytes | int, AnOperation] = {}
@@ -563,7 +570,8 @@ def distinct(operations: Iterable[AnOperation]) -> list[AnOperation]:
 def grouped(operations: Sequence[Operation], conditions: int) -> Sequence[Operation]:
     """Wrap the operations in nested transactions if there are too many for one transaction of `once`."""
     room = TXN_OPS_MAX - 1
-    if own := [len(one.message.request_txn.success) for one in operations if isinstance(one, IfAbsent)]:
+    guarded = [one.message.request_txn for one in operations if isinstance(one, IfAbsent | Unless)]
+    if own := [len(txn.success) + len(txn.failure) for txn in guarded]:
         operations, room = distinct(operations), room - max(own)
     if len(operations) < room:
         return operations

@@ -12,7 +12,7 @@ from typing import Any, Self, TypeVar
 
 from etcray.client import results
 from etcray.client.core import calls, task_ends
-from etcray.client.core.leases import OnLost, OwnedLease, logger, should_raise_loss
+from etcray.client.core.leases import OnLost, OwnedLease, continues, logger, should_raise_loss
 from etcray.client.errors import EtcrayError, LeaseLostError, NotAnsweredError, NotFoundError
 from etcray.client.generated.caller import Caller
 from etcray.client.objects.handles import SingleUser
@@ -44,12 +44,12 @@ class GrantedLease(OwnedLease):
         """Renew the lease now and return the new TTL. Raises LeaseLostError if it no longer exists."""
         self.check_process()
         sent_at = time.monotonic()
-        ttl = self._client._call(calls.keep_alive(self.id))
-        if ttl <= 0:
+        renewed = self._client._call(calls.keep_alive(self.id))
+        if not continues(self.granted, renewed):
             self.set_lost()
             raise self.loss()
-        self.deadline, self._is_copy = sent_at + ttl, False
-        return ttl
+        self.granted, self.deadline, self._is_copy = renewed, sent_at + renewed.ttl, False
+        return renewed.ttl
 
     def keep_alive(self, on_lost: OnLost | None = None) -> None:
         """Renew the lease in the background until it is revoked or the client is closed. In a Ray task, the
@@ -135,7 +135,9 @@ def call_once(client: Caller, call: calls.Call[T]) -> T | None:
 def grant(client: Caller, ttl: int, lease_id: int = 0) -> GrantedLease:
     granted_at = time.monotonic()
     granted = client._call(calls.grant_lease(ttl, lease_id))
-    return GrantedLease(client, granted.id, granted.ttl, granted_at + granted.ttl)
+    lease = GrantedLease(client, granted.id, granted.ttl, granted_at + granted.ttl)
+    lease.granted = granted
+    return lease
 
 
 def find(client: Caller, lease_id: int) -> GrantedLease:

@@ -46,7 +46,7 @@ def _perform(client: Caller, step: calls.Call[Any] | Pause | Wait | Keep) -> Any
             return _wait(client, step)
         case Keep():
             lease = GrantedLease(client, step.granted.id, step.granted.ttl, step.deadline)
-            lease.has_standby = step.has_standby
+            lease.granted, lease.has_standby = step.granted, step.has_standby
             lease.keep_alive()
             if step.has_standby:
                 access = client.endpoints, client.timeout, client._tls_options, client._identity

@@ -13,6 +13,7 @@ from etcray.client.core.losses import LossReporter, report_closed
 from etcray.client.core.retry import EndpointRotation
 from etcray.client.core.threads import Background, wait_interruptibly
 from etcray.client.errors import CallError
+from etcray.client.results import LeaseResult
 from etcray.client.sync.channels import Channels, Stream
 from etcray_storage.protocol.limits import KEEP_ALIVE_LEASES_MAX
 
@@ -94,13 +95,13 @@ class _RenewalThread(Background):
         sender = next(iter(due))
         endpoint = sender.endpoints.current
         lease_ids = list(chain.from_iterable(due.values()))
-        ttls: dict[int, int] = {}
+        answers: dict[int, LeaseResult] = {}
         stream: Stream | None = None
         try:
             stream = sender.channels.stream(endpoint, calls.KEEP_ALIVE_METHOD, seconds=timeout)
             for number, lease_id in enumerate(lease_ids, 1):
                 stream.send(calls.keep_alive_message(lease_id), is_last=number == len(lease_ids))
-            ttls.update(map(calls.keep_alive_answer, stream))
+            answers.update((one.id, one) for one in map(calls.keep_alive_answer, stream))
         except CallError as error:
             for client in self.clients.copy() if sender in self.clients else ():  # else it was closed
                 client.endpoints.after_failure(error.code, endpoint)
@@ -109,7 +110,7 @@ class _RenewalThread(Background):
         except Exception:  # the thread must go on, if only to report the losses
             logger.exception("a renewal of leases has failed")
         for client, its_ids in due.items():
-            client.losses.report(client.schedule.answered(its_ids, ttls, sent_at, time.monotonic()))
+            client.losses.report(client.schedule.answered(its_ids, answers, sent_at, time.monotonic()))
 
 
 class Loss(threading.Event):
