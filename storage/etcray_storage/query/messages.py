@@ -66,6 +66,8 @@ class Query(msgspec.Struct, frozen=True):
     """This is added to the warnings of a result that reads the history."""
     events_warning: str = ""
     """This is added to the warnings of a result that reads `raft_events`."""
+    commands_warning: str = ""
+    """This is added to the warnings of a result that calls `raft_commands()`."""
 
 
 class LogRange(msgspec.Struct, frozen=True):

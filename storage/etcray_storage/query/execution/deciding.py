@@ -109,3 +109,5 @@ def warnings_of_cluster(run: Run, prepared: Prepared, *, reads_the_present: bool
         yield wording.NO_AUDIT_LOG
     if "raft_events" in prepared.allowed.names and run.query.events_warning:
         yield run.query.events_warning
+    if run.query.commands_warning:
+        yield run.query.commands_warning
