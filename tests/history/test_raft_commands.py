@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 
 import msgspec
+import pyarrow as pa
 import pytest
 
 from etcray.history import member_logs
@@ -42,6 +43,7 @@ from etcray_storage.protocol.commands import (
 from etcray_storage.protocol.own_keys import receipt_key
 from etcray_storage.protocol.types import Entry, EntryKind
 from etcray_storage.query.execution.log_commands import command_rows
+from etcray_storage.query.result_types import WARNING
 from tests.history.local_history import ask_sql, rows_from, serving_history
 from tests.member.local_cluster import STEADY, LocalCluster, put_batch
 
@@ -163,6 +165,31 @@ def test_a_member_of_the_release_shows_commands_without_outcomes(served, monkeyp
     sql = """SELECT operation, revision, outcome, leader, octet_length(payload) = size
         FROM raft_commands('m1') JOIN raft_log('m1') USING (index) WHERE key_text = 'old'"""
     assert rows_from(served.service, sql) == [("put", None, None, None, True)]
+
+
+@pytest.mark.slow
+def test_a_result_warns_of_the_entries_whose_revisions_a_restart_has_lost(served) -> None:
+    cluster = served.cluster
+    cluster.open_session(9)
+    cluster.put(9, 1, b"before", b"1")
+    leader = cluster.leader().spec
+    other = next(one for one in cluster.spec.members if one.id != leader.id)
+    cluster.wait_until_equal()
+    cluster.stop(other.id)
+    cluster.start(other.id)
+    cluster.introduce()
+    cluster.put(9, 2, b"after", b"1")
+
+    def warning(call: str) -> str:
+        reply = ask_sql(served.service, f"SELECT index FROM {call}")
+        return str(pa.ipc.open_stream(reply.arrow).schema.metadata[WARNING].decode())
+
+    lost = f"SELECT min(index), max(index) FROM raft_commands('{other.name}') WHERE outcome IS NULL"
+    ((first, last),) = rows_from(served.service, lost)
+    assert f"for the entries {first} to {last}," in warning(f"raft_commands('{other.name}')")
+    assert not warning(f"raft_commands('{other.name}', {last + 1})")
+    assert not warning(f"raft_log('{other.name}')")
+    assert not warning(f"raft_commands('{leader.name}', {last})")
 
 
 @pytest.mark.slow

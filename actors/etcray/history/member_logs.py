@@ -22,7 +22,7 @@ from etcray_storage.machine.outcomes import decode_outcomes
 from etcray_storage.protocol.limits import MIB
 from etcray_storage.protocol.types import MemberId
 from etcray_storage.query.execution.log_commands import command_rows
-from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA
+from etcray_storage.query.execution.raft_log import INDEX_MAX, LOG_ROWS_SCHEMA
 from etcray_storage.query.messages import (
     CANCELLED,
     INVALID,
@@ -72,6 +72,10 @@ class LogFetch:
         self._revision = revision
         self._deadline = deadline
         self._is_cancelled = is_cancelled
+        self._warnings: dict[str, str] = {}
+        """By member."""
+        self._lagging: set[str] = set()
+        """The members that did not catch up in time."""
 
     def run_query(
         self, query: Query, sides: SideTables, ranges: Sequence[LogRange], run: Callable[..., QueryAnswer]
@@ -83,9 +87,9 @@ class LogFetch:
             except LogFetchError as error:
                 return QueryAnswer(error.code, str(error), 0)
             remaining_ms = max(int((self._deadline - time.monotonic()) * 1000), 1)
-            answer = run(
-                msgspec.structs.replace(query, timeout_ms=remaining_ms), sides=sides._replace(logs=logs)
-            )
+            warning = "; ".join(filter(None, self._warnings.values()))
+            asked = msgspec.structs.replace(query, timeout_ms=remaining_ms, commands_warning=warning)
+            answer = run(asked, sides=sides._replace(logs=logs))
             if not answer.wanted_logs:
                 break
         return answer
@@ -110,17 +114,26 @@ class LogFetch:
         tables: list[pa.Table] = []
         first, last, size = wanted.first_index, wanted.last_index, 0
         term: int | None = None
+        known: list[int] = []
+        unknown: list[int] = []
         while first <= last:
             piece, applied = self._piece(wanted, first, last, with_payload)
             is_compacted = piece.first_index > first
             is_replaced = piece.last_index < first or (bool(piece.rows) and piece.previous_term != term)
             if tables and (is_compacted or is_replaced):
                 tables, first, last, size = [], wanted.first_index, wanted.last_index, 0
+                known, unknown = [], []
                 continue
             first, last = max(first, piece.first_index), min(last, piece.last_index)
             if piece.rows:
                 rows = [_log_row(row, applied.get(row[0]), wanted, with_payload) for row in piece.rows]
                 tables.append(arrow_table(rows, LOG_ROWS_SCHEMA))
+                known += applied
+                unknown += (
+                    one[0]
+                    for one, row in zip(piece.rows, rows, strict=True)
+                    if row[-1] and one[0] not in applied
+                )
                 first, term, size = piece.rows[-1][0] + 1, piece.rows[-1][1], size + tables[-1].nbytes
             if size > bytes_max:
                 function = "raft_commands" if wanted.with_commands else "raft_log"
@@ -131,7 +144,21 @@ class LogFetch:
                     f"{other_way}give a range within {piece.first_index} to {piece.last_index}, "
                     f"as in {function}('{wanted.member}', {max(last - 9, piece.first_index)}, {last})",
                 )
+        self._warnings[wanted.member] = self._warning(wanted.member, known, unknown)
         return tables
+
+    def _warning(self, member: str, known: Sequence[int], unknown: Sequence[int]) -> str:
+        """`unknown` are the entries whose commands have no outcome. Those after the `known` ones are newer
+        than the query, unless the member lags."""
+        first_known = min(known, default=INDEX_MAX)
+        earlier = [index for index in unknown if index < first_known]
+        later = unknown[len(earlier) :] if member in self._lagging else ()
+        ranges = " and ".join(f"{some[0]} to {some[-1]}" for some in (earlier, later) if some)
+        return ranges and (
+            f"{member} has no revision, outcome or leader for the entries {ranges}, so a join on revision "
+            "leaves them out: it knows these only for the newest entries that it has applied since it "
+            "started, so ask another member"
+        )
 
     def _piece(
         self, wanted: LogRange, first: int, last: int, with_payload: bool
@@ -139,13 +166,14 @@ class LogFetch:
         decodes = wanted.with_commands
         catch_up_by = time.monotonic() + CATCH_UP_SECONDS
         while True:
-            request = LogEntriesRequest(first, last, with_payload or decodes, self._revision, decodes)
+            revision = 0 if wanted.member in self._lagging else self._revision
+            request = LogEntriesRequest(first, last, with_payload or decodes, revision, decodes)
             reply = decode_reply(self._call(wanted.member, encode(request)))
             if reply.piece is not None:
                 return reply.piece, reply.applied
             time.sleep(RETRY_SECONDS)
             if time.monotonic() > catch_up_by:
-                self._revision = 0
+                self._lagging.add(wanted.member)
 
     def _call(self, name: str, request: bytes) -> bytes:
         remaining = self._deadline - time.monotonic()
