@@ -56,7 +56,7 @@ def test_the_leader_is_killed_and_no_client_sees_an_error(victim: Cluster) -> No
         writers.check(client)
     wait_until_healed(victim, victim.status())
     reasons = "\n".join(sorted(set(leader_logs(victim)) - earlier))
-    assert 'reason="its process ended"' in reasons or 'reason="a call to it failed"' in reasons, reasons
+    assert "the leader's process ended" in reasons or "a call to the leader failed" in reasons, reasons
     events = raft_events_of(victim.status())
     last = [row for row in events if row.event == "role" and row.role == "leader"][-1]
     votes = {

@@ -35,7 +35,7 @@ def test_an_election_is_explained_also_without_a_quorum(tmp_path: Path) -> None:
         cluster.change_leader()
         assert rows_from(service, VOTES_OF_THE_LAST_LEADER)[0][0] >= 2
         why = "SELECT reason FROM raft_events WHERE previous_leader = ? AND member <> previous_leader"
-        assert ("its process ended",) in rows_from(service, why, parameters=[deposed.name])
+        assert ("the leader's process ended",) in rows_from(service, why, parameters=[deposed.name])
         assert not warning("FROM raft_events")
 
         own = f"SELECT time, reason FROM raft_events WHERE member = '{deposed.name}' ORDER BY position"

@@ -438,7 +438,7 @@ class Cluster:
 
     def suspect(self, member: int, suspected: int) -> None:
         one = self[member]
-        one.raft.leader_suspected(MemberId(suspected), "a call to it failed", self.clock(one))
+        one.raft.leader_suspected(MemberId(suspected), "a call to the leader failed", self.clock(one))
         one.perform()
 
     def find_peers(self, member: int) -> None:

@@ -220,7 +220,7 @@ class Driver:
             self._on_failure(error)
 
     def peer_unreachable(self, member: MemberId, *, is_dead: bool = False) -> None:
-        why = "its process ended" if is_dead else "a call to it failed"
+        why = "the leader's process ended" if is_dead else "a call to the leader failed"
         with self._mutex:
             if not self._retired:
                 self._raft.leader_suspected(member, why, self._clock(), is_dead=is_dead)
