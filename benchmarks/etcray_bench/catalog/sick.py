@@ -143,7 +143,7 @@ def _worst(pauses: Sequence[Pause]) -> dict[str, float]:
     figures: dict[str, float] = {}
     for place, kind in enumerate(KINDS):
         own = pauses[place :: len(KINDS)]
-        worst = Pause(max(one.seconds for one in own), all(one.has_ended for one in own))
+        worst = max(own)._replace(has_ended=all(one.has_ended for one in own))
         figures |= worst.as_figure(f"{kind}_pause_ms")
     return figures
 

@@ -198,8 +198,8 @@ Source = Annotated[
 def report(source: Source, output: Output = None) -> None:
     """Write an HTML report with plots and tables, by default beside the results file.
 
-    If --output ends with .pdf or .svg, only the plots are written. With .json, all runs are written for the
-    console, which shows two side by side.
+    If --output ends with .pdf, .svg or .png, only the plots are written. With .json, all runs are written for
+    the console, which shows two side by side.
     """
     from etcray_bench.commands import running
 

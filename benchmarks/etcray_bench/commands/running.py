@@ -30,6 +30,8 @@ from etcray_bench.tables import Table, print_table
 EXIT_SOME_FAILED: Final = 1
 EXIT_INTERRUPTED: Final = 130
 HEAD_BYTES: Final = 512
+OWN_TITLES: Final = (b"<title>etcray laboratory", b"tEXtTitle\0etcray laboratory")
+"""A report has one of these near its start: the first in HTML and SVG, the second in PNG."""
 """This much of a file is enough to recognize a report or a database."""
 
 
@@ -163,7 +165,7 @@ def report(source: str, output: Path | None) -> None:
         all_runs = [run for run in read_runs(path, run_id) if run.points]
         written = {target: contents.report_json(all_runs, path.name)}
     else:
-        _refuse_image(target, ".html, .pdf, .svg or .json")
+        _refuse_image(target, ".html, .pdf, .svg, .png or .json")
         written = {target: page.report_page(runs, path.name).encode()}
     for file in written:
         _check_replaceable(file, is_named=file == output)
@@ -204,5 +206,5 @@ def _check_replaceable(target: Path, *, is_named: bool) -> None:
         raise LaboratoryError(
             f"{target} is a DuckDB database and is not overwritten: choose another --output"
         )
-    if not is_named and b"<title>etcray laboratory" not in head:
+    if not is_named and not any(title in head for title in OWN_TITLES):
         raise LaboratoryError(f"{target} exists and is not an etcray report: choose a file with --output")

@@ -24,7 +24,7 @@ from etcray_bench.load import own
 from etcray_bench.load.availability import WRITE_TICK_SECONDS, probing, write_probers
 from etcray_bench.network import Network, network_of
 from etcray_bench.results.frames import COLUMNS
-from etcray_bench.results.records import PAUSE, PROBE_INTERVAL, Point, Sample, Value, canonical
+from etcray_bench.results.records import PAUSE, PAUSE_START, PROBE_INTERVAL, Point, Sample, Value, canonical
 from etcray_bench.results.store import now
 from etcray_bench.systems import throttling
 from etcray_bench.systems.spec import SystemSpec
@@ -403,7 +403,8 @@ class Experiment:
             "faults": "; ".join(fault.describe(trial.seconds) for fault in faults),
         }
         if schedule.pause is not None:
-            sample = replace(sample, figures={**sample.figures, **schedule.pause.as_figure(PAUSE)})
+            pause = schedule.pause.as_figure(PAUSE) | {PAUSE_START: schedule.pause.start - recording.started}
+            sample = replace(sample, figures={**sample.figures, **pause})
             more[PROBE_INTERVAL] = round(1e3 * WRITE_TICK_SECONDS)
         return replace(sample, conditions={**sample.conditions, **{k: v for k, v in more.items() if v}})
 

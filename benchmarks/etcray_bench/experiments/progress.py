@@ -12,7 +12,7 @@ from rich.progress import Progress as Bar
 
 from etcray_bench.experiments.experiment import PointValues, shown
 from etcray_bench.load import flow
-from etcray_bench.results.records import AT_LEAST, COSTS, PAUSE, Point, Sample
+from etcray_bench.results.records import AT_LEAST, COSTS, PAUSE, PAUSE_START, Point, Sample
 from etcray_bench.systems.machines import PREFIX
 
 LINE_SECONDS: Final = 20.0
@@ -90,7 +90,7 @@ def describe(sample: Sample) -> str:
     parts += [
         _figure(name, value)
         for name, value in sample.figures.items()
-        if not name.startswith((PREFIX, flow.PREFIX)) and name not in COSTS
+        if not name.startswith((PREFIX, flow.PREFIX)) and name not in (*COSTS, PAUSE_START)
     ]
     if limit := flow.limit_in(sample.figures):
         parts.append(f"SATURATED ({limit})")

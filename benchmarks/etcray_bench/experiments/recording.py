@@ -36,6 +36,8 @@ class Recording:
         self._lag_seconds = max(LAG_SECONDS_MIN, seconds / LAG_SAMPLES_MAX)
         self._trace_start = trace_start(trace_seconds, seconds, fault_at)
         self._counts: list[list[int]] = []
+        self.started = 0.0
+        """The zero of the sample's times, by time.perf_counter(). `added_to` sets it."""
 
     def begin(self) -> None:
         if (meters := self._system.meters) is not None:
@@ -48,6 +50,7 @@ class Recording:
 
     def added_to(self, sample: Sample, started: float) -> Sample:
         """`started` is the start of the measurement, by time.perf_counter()."""
+        self.started = started
         if (meters := self._system.meters) is None:
             return sample
         origin = time.time() - (time.perf_counter() - started)

@@ -156,6 +156,8 @@ class Pause(NamedTuple):
     seconds: float
     has_ended: bool
     """If service has not resumed, `seconds` is only a lower bound."""
+    start: float
+    """By perf_counter()."""
 
     def as_figure(self, name: str) -> dict[str, float]:
         return {name if self.has_ended else name + AT_LEAST: 1e3 * self.seconds}
@@ -174,12 +176,14 @@ def await_pauses(
         end = perf_counter()
         if all(resumed) or end >= called + RESUME_SECONDS_MAX or wait(POLL_SECONDS):
             break
+    longest = [longest_pause(sorted(at for one in each for at in one.times), begin, end) for each in services]
     return [
-        Pause(longest_pause(sorted(at for one in service for at in one.times), begin, end), has_ended)
-        for service, has_ended in zip(services, resumed, strict=True)
+        Pause(until - start, has_ended, start)
+        for (start, until), has_ended in zip(longest, resumed, strict=True)
     ]
 
 
-def longest_pause(times: Sequence[float], begin: float, end: float) -> float:
+def longest_pause(times: Sequence[float], begin: float, end: float) -> tuple[float, float]:
     """The longest interval from `begin` to `end` that has none of these ascending times."""
-    return max(b - a for a, b in pairwise([begin, *(one for one in times if begin < one < end), end]))
+    edges = [begin, *(one for one in times if begin < one < end), end]
+    return max(pairwise(edges), key=lambda pair: pair[1] - pair[0])

@@ -49,9 +49,12 @@ class Histogram:
         for index in sorted(self._counts):
             rank -= self._counts[index]
             if rank <= 0:
-                shift = max(0, index // _PER_BUCKET - 1)
-                return ((index - shift * _PER_BUCKET + 1) << shift) - 1
+                return _value_at(index)
         return 0
+
+    def mean(self) -> float:
+        """The mean, to three digits; 0 if the histogram is empty."""
+        return sum(_value_at(index) * times for index, times in self._counts.items()) / max(1, self.count)
 
     def encode(self) -> str:
         """Encode the histogram in base64. Counts are ZigZag varints, and a negative one stands for that many
@@ -79,6 +82,12 @@ class Histogram:
             else:
                 self._counts[index] += number // 2
                 index += 1
+
+
+def _value_at(index: int) -> int:
+    """The highest value that is counted at this index."""
+    shift = max(0, index // _PER_BUCKET - 1)
+    return ((index - shift * _PER_BUCKET + 1) << shift) - 1
 
 
 def _varint(number: int) -> bytearray:

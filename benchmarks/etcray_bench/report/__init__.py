@@ -45,7 +45,7 @@ Plots need matplotlib, from the extra `etcray[lab]`. Sentences, tables and compa
     lane_plots    draws a failover and the messages, with a lane for each member
     drawing       matplotlib, and colours that follow the theme
     contents      the contents of a report; as JSON, the console opens them
-    figures       the plots alone, as PDF or SVG
+    figures       the plots alone, as PDF, SVG or PNG
     page, style   HTML and CSS
     summary       warnings and headlines for a terminal
     comparison    two results, point by point

@@ -1,4 +1,4 @@
-"""Writes the plots of a report by themselves, as PDF or SVG."""
+"""Writes the plots of a report by themselves, as PDF, SVG or PNG."""
 
 from __future__ import annotations
 
@@ -16,14 +16,15 @@ from etcray_bench.results.records import Run, Sample
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-SUFFIXES: Final = (".pdf", ".svg")
+SUFFIXES: Final = (".pdf", ".svg", ".png")
+PNG_DPI: Final = 200
 TITLE: Final = "etcray laboratory"
 TITLE_CHARACTERS_MAX: Final = 130
 
 
 def files_of(runs: Sequence[Run], target: Path) -> dict[Path, bytes]:
-    """A PDF has a page for each plot. SVG has no pages, so the second plot goes to NAME-2.svg, and so on.
-    Raises LaboratoryError."""
+    """A PDF has a page for each plot. SVG and PNG have no pages, so the second plot goes to NAME-2.svg, and
+    so on. Raises LaboratoryError."""
     charts = [chart for run in runs for chart in charts_of(run)]
     if not charts:
         raise LaboratoryError("there is nothing to plot, because no point has a result")
@@ -32,7 +33,8 @@ def files_of(runs: Sequence[Run], target: Path) -> dict[Path, bytes]:
         if target.suffix.lower() == ".pdf":
             return {target: _pdf(figures)}
         paths = [target, *(target.with_stem(f"{target.stem}-{n}") for n in range(2, len(charts) + 1))]
-        return dict(zip(paths, map(_svg, figures), strict=True))
+        encode = _png if target.suffix.lower() == ".png" else _svg
+        return dict(zip(paths, map(encode, figures), strict=True))
 
 
 def write_diagram(sample: Sample, path: Path, title: str) -> None:
@@ -53,6 +55,12 @@ def _pdf(figures: Iterable[Figure]) -> bytes:
     with PdfPages(file, metadata={"Title": TITLE, "CreationDate": None}) as pages:
         for figure in figures:
             figure.savefig(pages, format="pdf")
+    return file.getvalue()
+
+
+def _png(figure: Figure) -> bytes:
+    file, metadata = io.BytesIO(), {"Title": TITLE, "Software": None}
+    figure.savefig(file, format="png", dpi=PNG_DPI, facecolor="white", transparent=False, metadata=metadata)
     return file.getvalue()
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -11,7 +11,7 @@ from etcray_bench.catalog.sick import STATUS
 from etcray_bench.report import drawing, lanes, timelines
 from etcray_bench.report.drawing import INK, MARK
 from etcray_bench.report.lanes import Window
-from etcray_bench.report.raft_findings import REASONS_MAX, pause_text, reason_of
+from etcray_bench.report.raft_findings import pause_text, reason_of
 from etcray_bench.results.messages import Kind
 from etcray_bench.results.records import HEALED, MemberEvent, Sample, TracedMessage
 
@@ -45,7 +45,19 @@ MARKS: Final[dict[str, tuple[str, str, str, str]]] = {
     EventKind.SNAPSHOT_INSTALLED: ("installs a snapshot", "s", "full", "C3"),
 }
 """Each event's label, marker, fill and colour."""
-REFUSAL_MARKERS: Final = "Xv*h"
+REFUSAL_MARKS: Final = {
+    "the candidate's log is behind": ("the candidate's log is behind", "X"),
+    "the candidate has the older term": ("the candidate has the older term", "v"),
+    "the leader is alive": ("the leader is alive", "*"),
+    "already voted for": ("already voted for another", "P"),
+    "the term has the leader": ("the term has a leader", "^"),
+}
+"""A refusal's label and marker, by the start of its reason. They are the same in every picture."""
+GIVES_UP: Final = "|"
+ROWS: Final = (-0.25, 0.0, 0.26)
+CROWDED_ROWS: Final = (0.0, -0.2, 0.22)
+"""Where in its lane a member has its terms, its own steps and its answers, so that they do not cover each
+other."""
 ARROWS: Final[dict[str, tuple[str, str, bool]]] = {
     Kind.PRE_VOTE: ("pre-vote", "C4", False),
     Kind.PRE_VOTE_RESPONSE: ("pre-vote", "C4", True),
@@ -72,20 +84,22 @@ class Lanes:
         self.lane = {name: place for place, name in enumerate(self.members)}
         self.spans = list(lanes.spans_of(sample))
         self.inches = min(max(LANE_INCHES_MAX * len(self.members), LANES_INCHES_MIN), LANES_INCHES_MAX)
-        self.marker_points = min(7.5, max(3.0, 50 * self.inches / len(self.members)))
-        refusals = Counter(reason_of(one) for one in sample.raft_events if one.event in lanes.REFUSALS)
-        self._reasons = [reason for reason, _ in refusals.most_common(REASONS_MAX)]
+        self.marker_points = min(7.5, max(3.0, 32 * self.inches / len(self.members)))
+        self._is_crowded = len(self.members) > LINKS_MAX
+        self._term_row, self._step_row, self._answer_row = CROWDED_ROWS if self._is_crowded else ROWS
 
     def frame(self, axes: Axes, window: Window, *, in_ms: bool) -> None:
+        """Milliseconds count from the first fault, so that all pictures of a sample have the same zero."""
         from matplotlib.ticker import MaxNLocator
 
         if in_ms:
-            origin = window.begin + lanes.MARGIN_SHARE / (1 + 2 * lanes.MARGIN_SHARE) * window.seconds
+            faults = lanes.injected(self.sample)
+            origin = faults[0].at_seconds if faults else 0.0
             ticks = MaxNLocator(max(4, round(7 * drawing.width_of(axes))), steps=[1, 2, 5, 10]).tick_values(
-                0, 1e3 * (window.end - origin)
+                1e3 * (window.begin - origin), 1e3 * (window.end - origin)
             )
-            axes.set_xticks([origin + one / 1e3 for one in ticks], [f"{one:,.6g}" for one in ticks])
-            axes.set_xlabel(f"ms after {origin:.3f} s")
+            axes.set_xticks([origin + one / 1e3 for one in ticks], [f"{one:,.8g}" for one in ticks])
+            axes.set_xlabel(f"ms after the fault at {origin:.3f} s" if faults else "ms after the start")
         else:
             axes.set_xlabel("seconds")
         named = self._named()
@@ -137,9 +151,17 @@ class Lanes:
                 is_thin = bar < BAR or len(self.members) > NAMED_LANES_MAX
                 how: dict[str, Any] = {"ha": side, "va": "bottom" if is_thin else "center_baseline"}
                 how |= {"textcoords": "offset points", "fontsize": 8 if len(self.members) < 12 else 7}
-                is_above_marks = side == "center" and len(self.members) <= LINKS_MAX
-                place = (at, self.lane[one.member] - bar * (0.5 if is_thin else 0.3 * is_above_marks))
+                reach = (len(text) + 2) * seen.seconds / room / (2 if side == "center" else 1)
+                if self._is_crowded and self._has_step(one.member, Window(at - reach, at + reach)):
+                    continue
+                place = (at, self.lane[one.member] + (-bar / 2 if is_thin else self._term_row))
                 axes.annotate(text, place, (offset, 0), annotation_clip=False, **how).set_in_layout(False)
+
+    def _has_step(self, member: str, window: Window) -> bool:
+        return any(
+            one.member == member and one.event in MARKS and window.has(one.at_seconds)
+            for one in self.sample.raft_events
+        )
 
     def _bars(
         self, axes: Axes, found: Sequence[tuple[str, Window]], bar: float, gid: str, how: dict[str, Any]
@@ -171,7 +193,9 @@ class Lanes:
             is_own_vote = one.event == EventKind.VOTE and one.peer == one.member
             is_left_out = is_own_vote or (one.event in lanes.ANSWERS and not with_answers)
             if not is_left_out and (mark := self._mark(one)):
-                groups[mark].append((one.at_seconds, self.lane[one.member]))
+                row = self._answer_row if one.event in lanes.ANSWERS else self._step_row
+                groups[mark].append((one.at_seconds, self.lane[one.member] + row))
+        self._mark_giving_up(axes, window)
         for (label, marker, fill, colour), places in groups.items():
             how: dict[str, Any] = {"color": colour, "fillstyle": fill, "markersize": self.marker_points}
             how |= {"linestyle": "", "marker": marker, "markeredgewidth": 0.9, "zorder": 4}
@@ -182,18 +206,24 @@ class Lanes:
     def _mark(self, event: MemberEvent) -> tuple[str, str, str, str] | None:
         if event.event not in lanes.REFUSALS:
             return MARKS.get(event.event)
-        reason = reason_of(event)
-        if reason not in self._reasons:
-            return "refuses for another reason", REFUSAL_MARKERS[-1], "full", "C6"
-        return f"refuses: {reason}", REFUSAL_MARKERS[self._reasons.index(reason)], "full", "C6"
+        known = (mark for start, mark in REFUSAL_MARKS.items() if event.reason.startswith(start))
+        label, marker = next(known, ("another reason", "h"))
+        return f"refuses: {label}", marker, "full", "C6"
+
+    def _mark_giving_up(self, axes: Axes, window: Window) -> None:
+        every = lanes.giving_up(self.sample)
+        if found := [one for one in every if window.has(one.at_seconds)]:
+            label = "gives up the leader:\n" + ", or\n".join(sorted(set(map(reason_of, every))))
+            places = [(one.at_seconds, self.lane[one.member]) for one in found]
+            how: dict[str, Any] = {"markersize": 1.6 * self.marker_points, "markeredgewidth": 2, "zorder": 3}
+            axes.plot(*zip(*places, strict=True), GIVES_UP, color="C3", label=label, gid="gives-up", **how)
 
     def _link(self, axes: Axes, answers: Sequence[MemberEvent]) -> None:
         """A line from each answer to the lane of the candidate that gets it."""
-        is_crowded = len(self.members) > LINKS_MAX
         answers = [one for one in answers if one.peer != one.member]
-        if answers and not (is_crowded and len({one.peer for one in answers}) == 1):
+        if answers and not (self._is_crowded and len({one.peer for one in answers}) == 1):
             times, ends = [one.at_seconds for one in answers], [self.lane[one.peer] for one in answers]
-            starts = [self.lane[one.member] for one in answers]
+            starts = [self.lane[one.member] + self._answer_row for one in answers]
             colours = ["C6" if one.event in lanes.REFUSALS else "C2" for one in answers]
             alpha = min(0.8, LINKS_MAX / len(self.members) / 2)
             axes.vlines(times, starts, ends, colors=colours, linewidth=0.8, alpha=alpha, gid="answers")
@@ -263,9 +293,12 @@ def _clients(axes: Axes, sample: Sample) -> None:
     throughput(axes, sample)
     mark_faults(axes, sample, whole, with_names=True)
     if pause := lanes.pause_of(sample):
-        axes.axvspan(*pause, facecolor=MARK, alpha=0.15, label="clients get no answer", gid="pause")
+        axes.axvspan(*pause, facecolor=MARK, alpha=0.15, label="longest pause of writes", gid="pause")
     axes.set(xlim=whole, ylabel="requests/s")
     if length := pause_text(sample):
+        election = lanes.election_of(sample)
+        if pause and election and election.won and not pause.has(election.won.at_seconds):
+            length += ",\nbut not during the election"
         axes.set_title(f"clients: the longest pause of writes is {length}", loc="left", fontsize=10)
     axes.tick_params(labelbottom=False)
 

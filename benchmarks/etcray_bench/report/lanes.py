@@ -17,13 +17,25 @@ from typing import Final, NamedTuple
 from etcray.raft.events import EventKind, Role
 from etcray_bench.catalog.sick import STATUS
 from etcray_bench.report.timelines import faults_of
-from etcray_bench.results.records import HEALED, VIOLATION, Event, MemberEvent, Sample, TracedMessage
+from etcray_bench.results.records import (
+    AT_LEAST,
+    HEALED,
+    PAUSE,
+    PAUSE_START,
+    VIOLATION,
+    Event,
+    MemberEvent,
+    Sample,
+    TracedMessage,
+)
 
 KILL: Final = "kill"
 """A member has no role from this fault until its next event."""
 CAMPAIGNS: Final = (EventKind.PRE_CAMPAIGN, EventKind.CAMPAIGN)
 REFUSALS: Final = (EventKind.PRE_VOTE_REFUSED, EventKind.VOTE_REFUSED)
 ANSWERS: Final = (EventKind.PRE_VOTE, EventKind.VOTE, *REFUSALS)
+NO_DECISIONS: Final = ("", "started", "removed from the cluster")
+"""A member that has no leader for one of these reasons has not given it up."""
 QUIET_ELECTIONS: Final = 1.5
 """A silence of this many times the winner's campaign ends a close-up."""
 MARGIN_SHARE: Final = 0.06
@@ -139,6 +151,18 @@ def outages_of(sample: Sample) -> Iterator[Outage]:
             yield Outage(member, fault.name, Window(fault.at_seconds, until))
 
 
+def giving_up(sample: Sample) -> list[MemberEvent]:
+    """The events in which followers gave up their leader by themselves, and not for a higher term."""
+    followed: dict[str, int | None] = {}
+    found = []
+    for one in _in_order(sample):
+        if one.event == EventKind.ROLE:
+            if followed.get(one.member) == one.term and not one.peer and one.reason not in NO_DECISIONS:
+                found.append(one)
+            followed[one.member] = one.term if one.peer not in ("", one.member) else None
+    return found
+
+
 def election_of(sample: Sample) -> Election | None:
     """The first election after the first fault; without a fault, or a campaign after it, the first of all."""
     events = _in_order(sample)
@@ -171,21 +195,18 @@ def _bursts(sample: Sample, election: Election) -> list[Window]:
     if won:
         later = (one for one in sample.raft_events if one.term == won.term)
         times += (one.at_seconds for one in later if 0 <= one.at_seconds - won.at_seconds <= quiet)
-    times += [one.at_seconds for one in injected(sample) if 0 <= times[0] - one.at_seconds <= quiet]
+    causes = [one.at_seconds for one in injected(sample)] + [one.at_seconds for one in giving_up(sample)]
+    times += [at for at in causes if 0 <= times[0] - at <= quiet]
     times.sort()
     cuts = [at for at in range(1, len(times)) if times[at] - times[at - 1] > quiet]
     return [Window(times[begin], times[end - 1]) for begin, end in pairwise([0, *cuts, len(times)])]
 
 
 def pause_of(sample: Sample) -> Window | None:
-    """The longest run of slices without an answered request."""
-    measured = [one for one in sample.series if one.at_seconds + one.slice_seconds / 2 < sample.seconds]
-    runs = [list(run) for is_empty, run in groupby(measured, key=lambda one: not one.requests) if is_empty]
-    since = min((one.at_seconds for one in injected(sample)), default=0.0)
-    windows = [Window(run[0].at_seconds, run[-1].at_seconds + run[-1].slice_seconds) for run in runs]
-    if len(measured) == sum(map(len, runs)):
-        return None
-    return max((one for one in windows if one.end > since), key=lambda one: one.seconds, default=None)
+    """The longest pause of writes; None if its start was not recorded."""
+    start, figures = sample.figures.get(PAUSE_START), sample.figures
+    length = figures.get(PAUSE, figures.get(PAUSE + AT_LEAST))
+    return None if start is None or length is None else Window(start, start + length / 1e3)
 
 
 def _chosen_messages(sample: Sample) -> Sequence[TracedMessage]:

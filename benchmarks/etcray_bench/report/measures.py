@@ -12,7 +12,7 @@ from etcray_bench.load import flow
 from etcray_bench.report.intervals import HIGHER, LOWER
 from etcray_bench.report.wording import number
 from etcray_bench.results import records
-from etcray_bench.results.records import AT_LEAST, PAUSE, Plan, Sample
+from etcray_bench.results.records import AT_LEAST, PAUSE, PAUSE_START, Plan, Sample
 
 THROUGHPUT: Final = "requests_per_second"
 P50: Final = "latency_ms_p50"
@@ -172,4 +172,5 @@ def figures_of(samples: Iterable[Sample]) -> list[str]:
     names = dict.fromkeys(
         name.replace(PAUSE + AT_LEAST, PAUSE) for sample in samples for name in sample.figures
     )
-    return [name for name in names if not name.startswith((MACHINE, flow.PREFIX)) and name not in STANDARD]
+    others = (*STANDARD, PAUSE_START)
+    return [name for name in names if not name.startswith((MACHINE, flow.PREFIX)) and name not in others]

@@ -572,8 +572,10 @@ def lag(figure: Figure, panel: Panel, plot: Plot) -> str:
     figure.set_size_inches(drawing.WIDE_INCHES if len(columns) > 1 else drawing.INCHES, 4.2)
     grid = figure.subplots(2, len(columns), sharex="col", sharey="row", squeeze=False, height_ratios=(1, 1.6))
     readings = sorted((one for _, sample in columns for one in sample.lag), key=lambda one: -one.entries)
-    worst = list(dict.fromkeys(one.member for one in readings))
-    named = sorted(worst if len(worst) <= NAMED_FOLLOWERS_MAX else worst[: NAMED_FOLLOWERS_MAX // 2])
+    worst = list(dict.fromkeys(one.member for one in readings))[: NAMED_FOLLOWERS_MAX // 2]
+    followers = [{one.member for one in sample.lag} for _, sample in columns]
+    of_few = [name for names in followers if len(names) <= NAMED_FOLLOWERS_MAX for name in sorted(names)]
+    named = sorted(list(dict.fromkeys([*of_few, *worst]))[:NAMED_FOLLOWERS_MAX])
     for (mark, sample), above, below in zip(columns, *grid, strict=True):
         lane_plots.throughput(above, sample)
         _followers(below, sample, named)

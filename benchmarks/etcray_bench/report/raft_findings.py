@@ -35,9 +35,9 @@ def _of_sample(text: str, mark: Mark, sample: Sample) -> str:
     return sentence(f"in {timelines.name_of(sample, mark.samples)}, {text}", mark.variables)
 
 
-def reason_of(refusal: MemberEvent) -> str:
+def reason_of(event: MemberEvent) -> str:
     """The reason without the details in which equal reasons differ."""
-    return re.sub(r" \d+$", "", refusal.reason.partition(":")[0]) or "no reason is known"
+    return re.sub(r"( for [\d,]+ ms| \d+)$", "", event.reason.partition(":")[0]) or "no reason is known"
 
 
 def failover(panel: Panel) -> Finding:
@@ -49,7 +49,7 @@ def failover(panel: Panel) -> Finding:
     election, faults = lanes.election_of(sample), lanes.injected(sample)
     if election is None and not faults:
         return Finding([])
-    details = [*(_campaigns(election) if election else ()), *_aftermath(sample)]
+    details = [*_giving_up(sample), *(_campaigns(election) if election else ()), *_aftermath(sample)]
     if sample.system != SIMULATED and (change := timelines.throughput_change(mark, sample)):
         details.append(f"over all repetitions, {change}" if len(mark.samples) > 1 else change)
     return Finding([_of_sample(_outcome(sample, election), mark, sample), *map(sentence, details)])
@@ -71,6 +71,13 @@ def _outcome(sample: Sample, election: Election | None) -> str:
     won = election.won
     after = f"{_ms(won.at_seconds - since)} later" if faults else f"at {won.at_seconds:.2f} s"
     return f"{cause}{after} {won.member} became the leader of term {won.term}"
+
+
+def _giving_up(sample: Sample) -> Iterator[str]:
+    since = min((one.at_seconds for one in lanes.injected(sample)), default=0.0)
+    if first := next((one for one in lanes.giving_up(sample) if one.at_seconds >= since), None):
+        who = f"{first.member}, at {first.at_seconds:.3f} s"
+        yield f"the first to give up the leader was {who}: {first.reason}"
 
 
 def _campaigns(election: Election) -> Iterator[str]:
@@ -98,10 +105,10 @@ def pause_text(sample: Sample) -> str:
 
 
 def _aftermath(sample: Sample) -> Iterator[str]:
-    if pause := lanes.pause_of(sample):
-        yield f"no request of the load was answered from {pause.begin:.2f} to {pause.end:.2f} s"
     if length := pause_text(sample):
-        yield f"the longest pause of writes was {length}"
+        pause = lanes.pause_of(sample)
+        when = f", from {pause.begin:.3f} to {pause.end:.3f} s" if pause else ""
+        yield f"the longest pause of writes was {length}{when}"
     terms = {one.term for one in lanes.spans_of(sample) if one.role == Role.LEADER}
     if len(terms) > 2:
         yield f"there were leaders in {len(terms)} terms; the close-up shows one election"

@@ -47,6 +47,8 @@ class Slice:
 PAUSE: Final = "pause_ms"
 AT_LEAST: Final = "_lower_bound"
 """A pause that did not end has this after its figure's name, so that no mean of that figure includes it."""
+PAUSE_START: Final = "pause_start_seconds"
+"""When the longest pause began. This figure only places it on a timeline, and is no measure."""
 PROBE_INTERVAL: Final = "probe_interval_ms"
 """The name of a condition. Where a sample with a PAUSE lacks it, the load's own clients measured it."""
 CODE: Final = "code"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from statistics import fmean
 from typing import Final
 
@@ -32,35 +32,40 @@ def table_of(run: Run) -> Table:
         for number, row in enumerate(_rows(point.samples))
     ]
     headings = (*names, "simulated figure", "count", "mean", *(f"p{one}" for one in PERCENTILES), "max")
-    return Table("", headings, rows, len(names) + 1)
+    return Table("", (*headings, "worst seed"), rows, len(names) + 1)
 
 
 def _rows(samples: Sequence[Sample]) -> Iterator[tuple[str, ...]]:
-    """The count is that of the seeds which have the figure, and for the latency that of all their writes."""
+    """The count is that of the seeds which have the figure, and for the latency that of all their writes. The
+    worst seed is the first with the largest value, or with the fewest committed entries."""
+    seeds = {str(one.conditions["seed"]): one for one in samples}
     if not any(one.figures for one in samples):  # those of a random schedule
-        yield _row("committed entries", [one.log_entries for one in samples])
+        entries = {seed: one.log_entries for seed, one in seeds.items()}
+        yield *_row("committed entries", entries), min(entries, key=entries.__getitem__)
         return
     histogram = merged(base64.b64encode(one.histogram).decode() for one in samples if one.histogram)
-    latencies = [_number(histogram.at(one) / 1e3) if histogram.count else "" for one in (*PERCENTILES, 100)]
-    yield "commit latency, ms", f"{histogram.count:,}", "", *latencies
+    figures = (histogram.mean(), *map(histogram.at, (*PERCENTILES, 100)))
+    latencies = [_number(one / 1e3) if histogram.count else "" for one in figures]
+    slowest = {seed: one.latency_ms["max"] for seed, one in seeds.items() if one.latency_ms}
+    yield "commit latency, ms", f"{histogram.count:,}", *latencies, _worst(slowest)
     for name, title in _TITLES.items():
-        if values := _values(samples, name):
-            yield _row(title, values)
-    if splits := _values(samples, SPLIT_VOTE_SHARE):
-        yield (
-            "split votes, %",
-            f"{len(splits):,}",
-            _number(100 * fmean(splits)),
-            *[""] * (len(PERCENTILES) + 1),
-        )
+        if values := _values(seeds, name):
+            yield *_row(title, values), _worst(values)
+    if splits := _values(seeds, SPLIT_VOTE_SHARE):
+        share, blanks = _number(100 * fmean(splits.values())), [""] * (len(PERCENTILES) + 1)
+        yield "split votes, %", f"{len(splits):,}", share, *blanks, _worst(splits)
 
 
-def _values(samples: Sequence[Sample], name: str) -> list[float]:
-    return [one.figures[name] for one in samples if name in one.figures]
+def _values(seeds: Mapping[str, Sample], name: str) -> dict[str, float]:
+    return {seed: one.figures[name] for seed, one in seeds.items() if name in one.figures}
 
 
-def _row(title: str, values: Sequence[float]) -> tuple[str, ...]:
-    ordered = sorted(values)
+def _worst(values: Mapping[str, float]) -> str:
+    return max(values, key=values.__getitem__) if any(values.values()) else ""
+
+
+def _row(title: str, values: Mapping[str, float]) -> tuple[str, ...]:
+    ordered = sorted(values.values())
     at = [ordered[min(len(ordered) * share // 100, len(ordered) - 1)] for share in (*PERCENTILES, 100)]
     return title, f"{len(ordered):,}", *map(_number, (fmean(ordered), *at))
 

@@ -14,6 +14,7 @@ from etcray_bench.results.records import (
     AT_LEAST,
     MESSAGES_PER_REQUEST,
     PAUSE,
+    PAUSE_START,
     SIMULATED,
     SYNCS_PER_REQUEST,
     Sample,
@@ -104,8 +105,10 @@ def _figures(run: TimedRun) -> dict[str, float]:
     if run.scenario.fault is not Fault.NONE:
         if run.is_paused and run.waiting_since is not None:
             figures[PAUSE + AT_LEAST] = 1e3 * (run.now - run.waiting_since)
+            figures[PAUSE_START] = run.waiting_since - run.recording.origin
         elif run.acknowledged:
             figures[PAUSE] = 1e3 * run.longest_pause
+            figures[PAUSE_START] = run.longest_pause_start - run.recording.origin
     if (failover := run.failover) is not None and failover.elected_at is not None:
         figures[ELECTION_MS] = 1e3 * (failover.elected_at - failover.at)
         figures[VOTING_MS] = 1e3 * (failover.elected_at - (failover.first_campaign_at or failover.at))

@@ -93,7 +93,7 @@ class TimedRun(CheckedCluster):
         """From a proposal until its leader may apply it."""
         self.acknowledged: list[tuple[float, int, float]] = []
         """For each entry: when, how many writes, and its latency."""
-        self.longest_pause = 0.0
+        self.longest_pause = self.longest_pause_start = 0.0
         self.waiting_since: float | None = None
         """Since when writes have waited without any acknowledgement."""
         self.healthy = Costs(0, 0, 0)
@@ -225,7 +225,8 @@ class TimedRun(CheckedCluster):
         self.latencies_us[round(latency * 1e6)] += batch.writes
         self.acknowledged.append((self.now, batch.writes, latency))
         assert self.waiting_since is not None, "a write was acknowledged that did not wait"
-        self.longest_pause = max(self.longest_pause, self.now - self.waiting_since)
+        if self.now - self.waiting_since >= self.longest_pause:
+            self.longest_pause, self.longest_pause_start = self.now - self.waiting_since, self.waiting_since
         self.waiting_since = self.now if self._unproposed else None
         self._batch = None
         self._agenda.at(self.now, self._offer)
@@ -255,7 +256,7 @@ class TimedRun(CheckedCluster):
         self._agenda.at(self.now + scenario.fault_seconds, self._heal, process)
 
     def _notice(self, member: Member, dead: MemberId) -> None:
-        member.raft.leader_suspected(dead, "its process ended", self.now, is_dead=True)
+        member.raft.leader_suspected(dead, "the leader's process ended", self.now, is_dead=True)
         member.perform()
 
     def _heal(self, process: Process) -> None:

@@ -17,9 +17,9 @@ MATRIX = find("failover").variant(["fault"])
 
 
 def test_a_pause_counts_at_both_ends_and_not_beyond() -> None:
-    assert longest_pause([1, 14, 15, 30], 10, 16) == 4
-    assert longest_pause([1, 11, 12, 30], 10, 17) == 5
-    assert longest_pause([], 10, 17) == 7
+    assert longest_pause([1, 14, 15, 30], 10, 16) == (10, 14)
+    assert longest_pause([1, 11, 12, 30], 10, 17) == (12, 17)
+    assert longest_pause([], 10, 17) == (10, 17)
 
 
 def test_every_row_has_figures_or_says_that_it_does_not_apply() -> None:

@@ -14,7 +14,7 @@ import pytest
 
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.progress import describe
-from etcray_bench.report import comparison, contents, drawing, figures, lanes, summary
+from etcray_bench.report import comparison, contents, drawing, figures, lane_plots, lanes, summary
 from etcray_bench.report.cautions import cautions_of
 from etcray_bench.report.charts import Chart, charts_of
 from etcray_bench.report.measures import COSTS, P99
@@ -23,6 +23,8 @@ from etcray_bench.report.plots import figure_of
 from etcray_bench.report.wording import SIMULATION, TOO_FEW
 from etcray_bench.results.records import (
     HEALED,
+    PAUSE,
+    PAUSE_START,
     SIMULATED,
     VIOLATION,
     Event,
@@ -56,7 +58,8 @@ def failover(members: int = 3, **more: Any) -> Sample:
     others = range(3, members + 1)
     events = [
         event(0, 1, "role", 1, "leader"),
-        *(event(0, one, "role", 1, "follower") for one in (2, *others)),
+        *(event(0, one, "role", 1, "follower", 1) for one in (2, *others)),
+        event(1.199, 3, "role", 1, "follower", 0, "the leader's process ended"),
         event(1.2, 3, "pre_campaign", 1, "pre-candidate"),
         event(1.201, 2, "pre_vote_refused", 1, "follower", 3, f"{BEHIND}: entry 4 of term 1"),
         event(1.5, 2, "pre_campaign", 1, "pre-candidate"),
@@ -68,6 +71,7 @@ def failover(members: int = 3, **more: Any) -> Sample:
     ]
     fields = {
         "events": (Event(at_seconds=1.0, name="kill", members=("m1",)),),
+        "figures": {PAUSE: 500.0, PAUSE_START: 1.012},
         "raft_events": tuple(events),
         "messages": tuple(message(1.502, 2, one) for one in (1, *others)),
         "lag": tuple(
@@ -114,11 +118,11 @@ def test_the_sentences_explain_a_failover() -> None:
         "the leader of term 2."
     )
     assert details == [
+        "The first to give up the leader was m3, at 1.199 s: the leader's process ended.",
         "The first to campaign was m3, at 1.200 s, and later m2.",
         f"Members gave 1 refusal: {BEHIND} (1).",
         "The winning campaign took 5.00 ms, with the votes of m2 and m3.",
-        "No request of the load was answered from 1.00 to 1.50 s.",
-        "The longest pause of writes was 500 ms.",
+        "The longest pause of writes was 500 ms, from 1.012 to 1.512 s.",
         "Throughput was 800 requests per second before the fault (kill) and 700 in the next 4.0 s.",
     ]
 
@@ -135,11 +139,31 @@ def test_the_timeline_has_the_roles_the_fault_the_pause_and_close_ups_of_both_at
     assert bars(overview, "role-leader") == [(0, 0, 1), (1, 1.505, 5)]
     assert bars(overview, "outage") == [(0, 1, 3)]
     (pause,) = drawn(clients, "pause")
-    assert (pause.get_x(), pause.get_width()) == pytest.approx((1, 0.5))
-    assert drawn(first, f"refuses: {BEHIND}")[0].get_xydata().tolist() == [[1.201, 1]]
-    assert drawn(last, "votes")[0].get_xydata().tolist() == [[1.503, 2]]
+    assert (pause.get_x(), pause.get_width()) == pytest.approx((1.012, 0.5))
+    assert drawn(first, f"refuses: {BEHIND}")[0].get_xydata().tolist() == [[1.201, 1.26]]
+    assert drawn(first, "gives-up")[0].get_xydata().tolist() == [[1.199, 2]]
+    (diagram,) = axes_of(chart_of([failover()], "messages"))
+    assert {one.get_xlabel() for one in (first, last, diagram)} == {"ms after the fault at 1.000 s"}
+    assert drawn(last, "votes")[0].get_xydata().tolist() == [[1.503, 2.26]]
     assert 1.499 < last.get_xlim()[0] < 1.5 < 1.505 < last.get_xlim()[1] < 1.506
     assert {"term 1", "leader, term 2"} <= {one.get_text() for one in overview.texts}
+
+
+@pytest.mark.slow
+def test_a_refusal_has_the_same_mark_whatever_others_there_are() -> None:
+    def markers(reasons: Sequence[str]) -> dict[str, str]:
+        made = failover(
+            raft_events=tuple(event(1, 2, "vote_refused", 1, "follower", 3, why) for why in reasons)
+        )
+        with drawing.style():
+            axes = drawing.new_figure().add_subplot()
+            lane_plots.Lanes(made).events(axes, lanes.whole(made), with_answers=True)
+        return {str(one.get_label()): str(one.get_marker()) for one in axes.lines}
+
+    reasons = [f"{start} 2" for start in (*lane_plots.REFUSAL_MARKS, "unheard of")]
+    every = markers(reasons)
+    assert len(set(every.values())) == len(reasons)
+    assert all(markers([one]).items() <= every.items() for one in reasons)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -237,6 +261,7 @@ def test_costs_and_lag_stand_beside_the_throughput_and_etcd_has_only_that() -> N
     *above, small, large = axes_of(chart_of(run, "lag"))
     assert all(drawn(axes, "throughput") for axes in above)
     assert [one.get_xydata().tolist() for one in drawn(small, "lag")] == [[[1, 3], [2, 6]]]
+    assert [one.get_label() for one in drawn(small, "lag")] == ["m3"]
     assert [max(one.get_ydata()) for one in drawn(large, "lag")] == [6, 8, 10, 12, 14, 16, 18]
 
 

@@ -333,13 +333,14 @@ def test_a_saturated_point_is_marked_in_the_table_the_plot_and_the_sentence(limi
 
 def test_the_name_of_the_output_chooses_its_format(path: Path) -> None:
     write_run(path, "durability", [{"durability": "synced", "clients": 1}], lambda each: [sample(100)])
-    for name in ("a.pdf", "a.svg", "a.svg"):
+    for name in ("a.pdf", "a.svg", "a.svg", "a.png", "a.png"):
         running.report(str(path), path.with_name(name))
     assert path.with_name("a.pdf").read_bytes().startswith(b"%PDF")
     assert ElementTree.parse(path.with_name("a-2.svg")).getroot().tag == f"{SVG}svg"
     assert "var(" not in path.with_name("a.svg").read_text()
+    assert path.with_name("a-2.png").read_bytes().startswith(b"\x89PNG")
     path.with_name("b-2.svg").write_text("a drawing")
-    for name, problem in (("b.svg", "is not an etcray report"), ("b.png", "cannot write .png")):
+    for name, problem in (("b.svg", "is not an etcray report"), ("b.jpg", "cannot write .jpg")):
         with pytest.raises(LaboratoryError, match=problem):
             running.report(str(path), path.with_name(name))
 

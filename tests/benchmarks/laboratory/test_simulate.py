@@ -17,9 +17,10 @@ import pytest
 import etcray
 from etcray_bench.commands import simulating
 from etcray_bench.errors import LaboratoryError
+from etcray_bench.report.lanes import pause_of
 from etcray_bench.results.reading import read_runs
 from etcray_bench.results.records import AT_LEAST, MESSAGES_PER_REQUEST, PAUSE
-from etcray_bench.simulation import seeds
+from etcray_bench.simulation import distributions, seeds
 from etcray_bench.simulation.outcome import ELECTION_MS, SPLIT_VOTE_SHARE, simulate
 from etcray_bench.simulation.scenario import scenario_of
 from tests.examples.blocks import example
@@ -94,6 +95,23 @@ def test_votes_split_when_messages_are_slow_and_the_events_show_it():
         assert sample.figures[ELECTION_MS] == pytest.approx(1e3 * (won.at_seconds - 0.1))
         shares.append(sample.figures[SPLIT_VOTE_SHARE])
     assert 0 < fmean(shares) < 1
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_pause_begins_with_the_fault_and_ends_after_the_election(seed):
+    sample = sample_of(seed, 0.3, fault="kill", rtt_ms=10, rate=1000)
+    pause, fault = pause_of(sample), sample.events[0].at_seconds
+    assert fault - 0.02 < pause.begin <= fault + 0.005
+    assert pause.end > fault + sample.figures[ELECTION_MS] / 1e3
+
+
+def test_the_table_has_the_mean_latency_and_names_the_worst_seed():
+    samples = [sample_of(seed, 0.3, fault="kill", rtt_ms=20, jitter_ms=3) for seed in (7, 8, 9)]
+    rows = {row[0]: row for row in distributions._rows(samples)}
+    _, _, mean, low, _, _, most, _ = rows["commit latency, ms"]
+    assert float(low) < float(mean) < float(most)
+    worst = max(samples, key=lambda one: one.figures[ELECTION_MS])
+    assert rows["time to a new leader, ms"][-1] == str(worst.conditions["seed"])
 
 
 def test_without_a_quorum_the_pause_is_a_lower_bound():

@@ -44,6 +44,7 @@ def test_a_pause_is_measured_to_two_ticks_even_if_it_outlasts_the_measured_time(
     pause = probed(pausing(begin, seconds, manner))
     assert pause.has_ended
     assert seconds <= pause.seconds <= seconds + 2.1 * WRITE_TICK_SECONDS
+    assert pause.start - START == pytest.approx(begin, abs=2.1 * WRITE_TICK_SECONDS)
 
 
 @pytest.mark.slow
@@ -56,16 +57,16 @@ def test_a_pause_that_does_not_end_is_a_lower_bound(manner):
 @pytest.mark.parametrize("endpoints", [1, 3, 16])
 def test_endpoints_take_turns_and_latency_is_not_a_pause(endpoints):
     servers = [Server(1_000, 0.4) for _ in range(endpoints)]
-    assert probed(*servers) == (pytest.approx(WRITE_TICK_SECONDS, rel=0.01), True)
+    assert probed(*servers)[:2] == (pytest.approx(WRITE_TICK_SECONDS, rel=0.01), True)
 
 
 def test_answers_to_earlier_probes_do_not_end_the_wait():
-    assert probed(pausing(SECONDS - 0.1, 2, "drops", 0.5)) == (pytest.approx(2, abs=0.045), True)
+    assert probed(pausing(SECONDS - 0.1, 2, "drops", 0.5))[:2] == (pytest.approx(2, abs=0.045), True)
 
 
 def test_the_endpoint_of_a_dead_member_does_not_count():
     pause = probed(pausing(2, 1_000, "disconnects"), pausing(2, 0.3, "drops"))
-    assert pause == (pytest.approx(0.3, abs=0.045), True)
+    assert pause[:2] == (pytest.approx(0.3, abs=0.045), True)
 
 
 @pytest.mark.parametrize(("seconds", "is_cut_short"), [(0.5, False), (4, True)])
