@@ -73,6 +73,21 @@ COLUMNS = {
     "locks.lease": "ID of the client's lease. Successive holders in one process may use the same.",
     "is_certain": "False if only the form of the key says that this is a lock: `NAME/LEASE_ID`, with an "
     "empty or erased value. etcd's locks have that form, but any program can write it.",
+    "queue": "The name of the queue.",
+    "attempts.id": "The id of the item, as `put` returned it.",
+    "attempt": "1 for the first attempt. A released one does not count, and a retried dead letter starts at "
+    "1 again. NULL if the value was erased.",
+    "started_at": "When a consumer claimed the item.",
+    "attempts.ended_at": "When the attempt ended; NULL while it runs. After a crash, when the item was taken "
+    "back.",
+    "attempts.duration": "Time from the start to the end.",
+    "attempts.outcome": "`running`, `done`, `failed`, `released`, `cancelled` or `deleted`; NULL if unknown. "
+    "See [Each item's past](../queues.md#each-items-past).",
+    "attempts.error": "Why this attempt failed; NULL unless it did, and if the value was erased.",
+    "is_dead_letter": "Whether this attempt made the item a dead letter.",
+    "due_at": "When the item was put, plus its delay, on the producer's clock.",
+    "consumer": "The ID of the consumer's lease, in hexadecimal.",
+    "start_revision": "Revision at `started_at`.",
     "api_version": "The API version in which the object was stored.",
     "kubernetes_history.kind": "The object's kind, such as `Deployment`.",
     "namespace": "The object's namespace; NULL if it is cluster-scoped.",

@@ -9,6 +9,7 @@ read, heads are decoded into types, and bodies are handed on unread.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import IntEnum
 from struct import Struct
 from typing import Any, BinaryIO, Final
@@ -144,6 +145,8 @@ class Run(msgspec.Struct, frozen=True):
     """The keys because of which it has done so; empty if it has not."""
     prefix_gaps: PrefixGaps = ()
     """If it has, these are the gaps that each key really has."""
+    queue_keys: Sequence[tuple[bytes, bytes]] | None = None
+    """The keys of the queues whose `attempts` the statement can select; None for all."""
 
     @property
     def unknown(self) -> list[Gap]:

@@ -224,7 +224,7 @@ def _is_affected(asked: TableUse, late: Late, time_use: TimeUse) -> bool:
         return False
     if late.before_ms < asked.earliest_ms or asked.latest_ms <= late.after_ms:
         return False
-    if table in ("lifetimes", "locks"):  # they show NULL for such a time
+    if table in ("lifetimes", "locks", "attempts"):  # they show NULL for such a time
         return bool(time_use & (TimeUse.BOUNDED | TimeUse.COMPUTED))
     is_enclosed = asked.is_exact and asked.earliest_ms <= late.after_ms and late.before_ms < asked.latest_ms
     return not is_enclosed or bool(time_use & (TimeUse.SHOWN | TimeUse.COMPUTED))

@@ -63,6 +63,14 @@ def with_horizons(run: Run, prepared: Prepared) -> Run:
     )
 
 
+def with_queues(run: Run, prepared: Prepared) -> Run:
+    """DuckDB cannot turn a condition on the name of a queue into one on keys, which would skip rows."""
+    if "attempts" not in prepared.tables or prepared.enums:
+        return run
+    keys = key_ranges(prepared.tree, {"attempts"}, run.query.parameters)
+    return msgspec.structs.replace(run, queue_keys=keys)
+
+
 def unknown_times(run: Run, prepared: Prepared, now_ms: int) -> list[UnknownTime]:
     """The times for which the statement cannot know the state."""
     if not prepared.tables & OF_TIMES:

@@ -126,6 +126,7 @@ class Instances:
             ancestors=run.lineage.ancestors,
             readable=run.query.readable,
             prefix_gaps=run.prefix_gaps,
+            queue_keys=run.queue_keys,
         )
         if run.query.readable is None:
             made = define(run.parts, request_files=run.request_files)

@@ -101,7 +101,7 @@ class Sandbox:
             prepared = prepare(
                 self._parser, query, dialect, partial(self._columns, instances, run, relations)
             )
-            run = deciding.with_horizons(run, prepared)
+            run = deciding.with_queues(deciding.with_horizons(run, prepared), prepared)
             if run.dropped and prepared.references and run.position <= run.gaps[0].last:
                 return failure(UNAVAILABLE, wording.dropped(run.position))
             ranges = ranges_of(prepared.allowed.log_calls, query.parameters)

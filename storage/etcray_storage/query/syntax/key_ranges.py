@@ -15,10 +15,12 @@ from functools import reduce
 from typing import Final, NamedTuple
 
 from etcray_storage.history.horizons import Interval, end_of
+from etcray_storage.protocol.own_keys import QUEUES
 from etcray_storage.query.engine import QueryParameters
 from etcray_storage.query.syntax.references import Node, comparisons, nodes_in, parameter_value, table_name
 
 ALL_KEYS: Final[Sequence[Interval]] = ((b"", b""),)
+ALL_QUEUES: Final[Interval] = (QUEUES, end_of(QUEUES))
 DEPTH_MAX: Final = 16
 INTERVALS_MAX: Final = 256
 """A condition that is nested more deeply, or selects more ranges, counts as selecting all keys."""
@@ -74,20 +76,23 @@ def _filtered(source: Node) -> Iterator[Node]:
 
 
 class _Reader:
-    """One use of a table. With `by_name`, it takes the column `name` for the key."""
+    """One use of a table. It takes the column `by_name`, if given, for the key."""
 
-    def __init__(self, table: Node, parameters: QueryParameters, *, by_name: bool = False) -> None:
+    def __init__(self, table: Node, parameters: QueryParameters, *, by_name: str = "") -> None:
         self.table: Final = table
         self._name: Final = table_name(table)
         self._parameters: Final = parameters
         self._by_name: Final = by_name
 
     def keys(self, condition: Node | None) -> Sequence[Interval]:
-        found = self._of_arguments()
+        found = [ALL_QUEUES] if self._name == "attempts" else self._of_arguments()
         if not condition or self.table["column_name_alias"] or self.table["sample"]:
             return found
+        if self._name == "attempts":
+            names = _Reader(self.table, self._parameters, by_name="queue")._of(condition, 0).intervals
+            return list(map(_keys_of_work_queues, names))
         if self._name == "locks":
-            names = _Reader(self.table, self._parameters, by_name=True)._of(condition, 0).intervals
+            names = _Reader(self.table, self._parameters, by_name="name")._of(condition, 0).intervals
             by_key = list(map(_keys_of_queues, self._of(condition, 0).intervals))
             by_key += [_SEMAPHORES] if intersection(by_key, [_SEMAPHORES]) else []
             return intersection([_SEMAPHORES, *map(_keys_of_locks, names)], by_key)
@@ -143,7 +148,7 @@ class _Reader:
     def _column(self, node: Node) -> str:
         *qualifier, name = (part.lower() for part in node.get("column_names", [""]))
         if self._by_name:
-            name = "key_text" if name == "name" else ""
+            name = "key_text" if name == self._by_name else ""
         return str(name) if qualifier in ([], [self.table["alias"].lower() or self._name]) else ""
 
     def _operand(self, column: Node, value: Node) -> bytes | None:
@@ -179,6 +184,15 @@ def _keys_of_locks(names: Interval) -> Interval:
     if end == start + b"\0":
         return start + b"/", start + b"0"
     return names if end == end_of(start) else ALL_KEYS[0]
+
+
+def _keys_of_work_queues(names: Interval) -> Interval:
+    """Escaping keeps the beginnings of names, but not their order."""
+    start, end = names
+    prefix = QUEUES + start.replace(b"%", b"%25").replace(b"/", b"%2F")
+    if end == start + b"\0":
+        return prefix + b"/", prefix + b"0"
+    return (prefix, end_of(prefix)) if end == end_of(start) else ALL_QUEUES
 
 
 def _keys_of_queues(keys: Interval) -> Interval:

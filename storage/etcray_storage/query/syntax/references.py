@@ -41,8 +41,12 @@ _VARYING: Final = (
     "age", "stats",
 )  # fmt: skip
 """The beginnings of the names of functions that may give another result in a second query."""
-_LIFE_TIMES: Final = {"lifetimes": ("created_at",), "locks": ("requested_at", "acquired_at", "ended_at")}
-"""A row of `locks` that ends after a gap is there, with NULL for what the gap hides."""
+_LIFE_TIMES: Final = {
+    "lifetimes": ("created_at",),
+    "locks": ("requested_at", "acquired_at", "ended_at"),
+    "attempts": ("started_at", "ended_at"),
+}
+"""A row of `locks` or `attempts` that ends after a gap is there, with NULL for what the gap hides."""
 _UNTIL: Final = {"kv_as_of": (0, "timestamp"), "change_log": (1, "until")}
 """The place and name of the argument after whose time a table function reads nothing."""
 

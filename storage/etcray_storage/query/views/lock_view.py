@@ -24,13 +24,10 @@ are elections or registrations. They get no row, but locks wait for them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
-from etcray_storage.history.prefix_gaps import PrefixGaps, joined, of_all_keys
-from etcray_storage.history.rows import Gap, merged
-from etcray_storage.lineage import Ancestor
 from etcray_storage.protocol import deadlines, lock_holders
+from etcray_storage.query.views.prefix_macros import blob
 
 ROWS_BELOW: Final = "store.rows SEMI JOIN keys_below USING (key)"
 """The FROM clause over which the caller of `statements` defines the lifetimes."""
@@ -38,10 +35,6 @@ ROWS_BELOW: Final = "store.rows SEMI JOIN keys_below USING (key)"
 _HOLDER_BYTES_MAX: Final = 4_096
 _NEVER: Final = (1 << 63) - 1
 _SEMAPHORE_KEY: Final = "^(/etcray/semaphores/[^/]+/)(holders|clients|waiters)/[0-9a-f-]+$"
-
-
-def _blob(data: bytes) -> str:
-    return f"unhex('{data.hex()}')"
 
 
 def _ends_with(name: str) -> str:
@@ -52,7 +45,7 @@ _HEX_LEASE: Final = "format('{:x}', lease)"
 _HAS_LEASE: Final = (
     f"lease <> 0 AND lease NOT BETWEEN {deadlines.at(0)} AND {deadlines.at(deadlines.TIME_MS_MAX)}"
 )
-_NAMES_HOLDER: Final = f"""(value[:{len(lock_holders.BEGINNING)}] = {_blob(lock_holders.BEGINNING)}
+_NAMES_HOLDER: Final = f"""(value[:{len(lock_holders.BEGINNING)}] = {blob(lock_holders.BEGINNING)}
     AND octet_length(value) <= {_HOLDER_BYTES_MAX})"""
 
 # The puts of keys that have the form of a lock's or a semaphore's. Values end here, so that no join has them.
@@ -166,20 +159,11 @@ _COLUMNS: Final = f"""kind, name, holder->>'host' AS host, try_cast(holder->>'pi
     key, key_text, lease, CASE WHEN has_known_end THEN ended.lease_expired END AS lease_expired, is_certain"""
 
 
-def statements(
-    lifetimes: str,
-    user: str,
-    gaps: PrefixGaps,
-    ancestors: Sequence[Ancestor],
-    readable: Sequence[tuple[bytes, bytes]] | None,
-) -> list[str]:
-    """`lifetimes` is the query of that view over `ROWS_BELOW`, and `user` is the expression that shows a
-    row's `author`. `readable` are the key ranges of a user who may not read all keys."""
-    skipped = (Gap(one.revision + 1, one.revision + one.bump - 1) for one in ancestors if one.bump > 1)
+def statements(lifetimes: str, user: str) -> list[str]:
+    """They need `prefix_macros`. `lifetimes` is the query of that view over `ROWS_BELOW`, and `user` is the
+    expression that shows a row's `author`."""
     return [
-        *_gap_macros(joined(gaps, of_all_keys(list(skipped)))),
         f"CREATE MACRO store.user_of(author) AS {user}",
-        f"CREATE MACRO store.is_readable(prefix) AS ({'true' if readable is None else _is_within(readable)})",
         f"""CREATE VIEW locks AS
         WITH puts AS MATERIALIZED (SELECT *, store.gap_set_of(prefix) AS gap_set FROM ({_PUTS})),
             keys_below AS MATERIALIZED ({_KEYS_BELOW}),
@@ -187,39 +171,3 @@ def statements(
             lock_requests AS ({_LOCKS}), applicants AS ({_APPLICANTS}), permit_requests AS ({_PERMITS})
         SELECT {_COLUMNS} FROM ({_ENDED}) AS ended""",
     ]
-
-
-def _gap_macros(listed: PrefixGaps) -> list[str]:
-    """The revision after a gap counts as a part of it, because the deletions that the gap hid are recorded
-    there. `known_from` returns that revision for one in a gap. A lock whose keys may differ in their gaps
-    gets all gaps, which are the set 0."""
-    every = tuple(merged(gap for _, gaps in listed for gap in gaps))
-    sets = list(dict.fromkeys([every, *(tuple(gaps) for _, gaps in listed)]))
-    divided = {prefix[:end] for prefix, _ in listed for end in range(len(prefix))}
-    choices = [(f"prefix = {_blob(one)}", 0) for one in sorted(divided) if one.endswith(b"/")]
-    choices += [
-        (f"prefix[:{len(one)}] = {_blob(one)}", sets.index(tuple(gaps))) for one, gaps in listed[:0:-1]
-    ]
-    ends = [
-        (f"gap_set = {number} AND r BETWEEN {gap.first} AND {gap.last + 1}", gap.last + 1)
-        for number, gaps in enumerate(sets)
-        for gap in gaps
-    ]
-    within = " OR ".join(condition for condition, _ in ends) or "false"
-    return [
-        f"CREATE MACRO store.gap_set_of(prefix) AS {_case(choices, str(sets.index(tuple(listed[0][1]))))}",
-        f"CREATE MACRO store.is_in_gap(gap_set, r) AS ({within})",
-        f"CREATE MACRO store.known_from(gap_set, r) AS {_case(ends, 'r')}",
-    ]
-
-
-def _case(choices: Sequence[tuple[str, int]], otherwise: str) -> str:
-    cases = "".join(f"WHEN {condition} THEN {number} " for condition, number in choices)
-    return f"CASE {cases} ELSE {otherwise} END" if cases else otherwise
-
-
-def _is_within(ranges: Sequence[tuple[bytes, bytes]]) -> str:
-    """Whether all keys below `prefix` lie in one of the ranges."""
-    listed = ", ".join(f"[{_blob(start)}, {_blob(end)}]" for start, end in ranges)
-    return f"""len(list_filter([{listed}]::BLOB[][],
-        lambda one: one[1] <= prefix AND (prefix[:-2] || '0'::BLOB <= one[2] OR one[2] = ''::BLOB))) > 0"""

@@ -41,8 +41,9 @@ from etcray_storage.lineage import DROPPED_VALUE, Ancestor, UnknownTime
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
 from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.own_keys import is_receipt_sql
+from etcray_storage.query.syntax.key_ranges import ALL_QUEUES
 from etcray_storage.query.syntax.sql_tokens import literal
-from etcray_storage.query.views import change_log, json_paths, lock_view
+from etcray_storage.query.views import attempt_view, change_log, json_paths, lock_view, prefix_macros
 from etcray_storage.query.views.kubernetes_view import kubernetes_history, objects
 from etcray_storage.query.views.value_lookup import WithValues, joined
 from etcray_storage.revisions.timeline import Suspect, Timeline
@@ -60,6 +61,7 @@ TABLES: Final = {
     "kv": "current keys and values",
     "lifetimes": "each period in which a key existed, from creation to its deletion",
     "locks": "each request for a lock or a permit, with its holder, wait, duration and outcome",
+    "attempts": "each attempt at an item of a queue, with its start, end, outcome and error",
     "kubernetes_history": "every change of every Kubernetes object, decoded, with its field manager",
     "leases": "current leases",
     "members": "current cluster members",
@@ -107,7 +109,8 @@ NOT_EXPORTED: Final = frozenset({"change_log", "raft_events"})
 """An export lacks `change_log`, which compares values in Python, and `raft_events`, which members keep."""
 
 OF_REVISIONS: Final = frozenset(
-    {"history", "history_with_previous", "history_of", "prefixes", "lifetimes", "locks", "kubernetes_history"}
+    {"history", "history_with_previous", "history_of", "prefixes", "lifetimes", "kubernetes_history"}
+    | {"locks", "attempts"}
 )
 """Tables that a gap makes incomplete. States are complete outside a gap, and refused inside."""
 
@@ -122,11 +125,11 @@ OF_TIMES: Final = frozenset({"kv_as_of", "changes", "revision_at"})
 
 TIME_COLUMNS: Final = frozenset(
     {"committed_at", "created_at", "deleted_at", "duration"}
-    | {"requested_at", "acquired_at", "ended_at", "wait"}
+    | {"requested_at", "acquired_at", "started_at", "ended_at", "wait"}
 )
 """The columns that come from the times of revisions."""
 
-_WITHOUT_VALUES: Final = frozenset({"change_log", "revision_at", "lifetimes", "locks", "leases"})
+_WITHOUT_VALUES: Final = frozenset({"change_log", "revision_at", "lifetimes", "locks", "attempts", "leases"})
 """No join or sort of these has values."""
 _OF_VALUES: Final = re.compile(r"(previous_|old_|new_)?value(_text|_json)?")
 
@@ -251,6 +254,7 @@ def statements(
     ancestors: Sequence[Ancestor] = (),
     readable: Sequence[tuple[bytes, bytes]] | None = None,
     prefix_gaps: PrefixGaps = (),
+    queue_keys: Sequence[tuple[bytes, bytes]] | None = None,
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
@@ -263,7 +267,8 @@ def statements(
     lists. With `deletions`, `history_with_previous` and `lifetimes` may lack the rows that are not about such
     a deletion. See `narrowing` for both. The revisions that the restores of `ancestors` skipped have no
     state. `readable` are the key ranges of a user who may not read all rows. `prefix_gaps` are given
-    if only some keys have all of the `gaps`."""
+    if only some keys have all of the `gaps`. `attempts` has only the queues with `queue_keys`,
+    if these are given."""
     identity = "decoded" if exported else "identify_kubernetes(value)"
     pairs = _LISTED_PAIRS if has_pairs else _pairs(deletions=deletions)
     with_both = partial(with_values, value="main", before_value="before_main")
@@ -295,9 +300,12 @@ def statements(
         )
     wanted = set(names).union(*(_NEEDS.get(name, ()) for name in names))
     chosen = [statement for name, statement in made.items() if name in wanted]
+    if "locks" in names or "attempts" in names:
+        chosen += prefix_macros.statements(prefix_gaps or of_all_keys(gaps), ancestors, readable)
     if "locks" in names:
-        lives = _LIFETIMES.format(rows=lock_view.ROWS_BELOW)
-        chosen += lock_view.statements(lives, _USER, prefix_gaps or of_all_keys(gaps), ancestors, readable)
+        chosen += lock_view.statements(_LIFETIMES.format(rows=lock_view.ROWS_BELOW), _USER)
+    if "attempts" in names:
+        chosen.append(attempt_view.statement([ALL_QUEUES] if queue_keys is None else queue_keys, _IS_ON_TIME))
     if any("store.value_json" in statement for statement in chosen):
         decoded = "decoded" if exported else "decode_kubernetes(value, main)"
         chosen.insert(0, _json_macro("value_json", "value, main, decoded", decoded))
