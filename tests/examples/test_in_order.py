@@ -119,26 +119,25 @@ def test_queues(machine):
 
 
 ITEMS_WITH_EVERY_OUTCOME = """
-with kv.queue("reports", max_attempts=2) as queue:
+with kv.queue("reports", max_attempts=2, retry_delay=0) as queue:
     packed = queue.put_many(range(5))
     first, second, third = queue.get_many(3)
     first.ack()
-    second.nack("once")
+    second.nack("once", 0)
     queue.get().nack("twice")
-    queue.cancel(packed[3])
     rows = kv.sql({query!r}).fetchall()
-outcomes = {{id: (wait is not None, attempts, outcome) for id, wait, attempts, outcome in rows}}
-assert len(rows) == 7 and outcomes["today"] == (True, 1, "done"), rows
-assert [outcomes[id] for id in packed] == [
-    (True, 1, "done"), (True, 2, "failed"), (True, 1, "running"),
-    (False, 0, "cancelled"), (False, 0, "waiting")
+attempts = [(id, attempt, outcome, error) for id, attempt, _, _, outcome, error in rows]
+assert ("today", 1, "done", None) in attempts, rows
+assert attempts[-4:] == [
+    (packed[0], 1, "done", None), (packed[1], 1, "failed", "once"), (packed[2], 1, "running", None),
+    (packed[1], 2, "failed", "twice")
 ], rows
 """
 
 
 def test_background_tasks(machine):
     program = example("tasks.md", "def count_words") + example("tasks.md", "def render")
-    machine.python(program + ITEMS_WITH_EVERY_OUTCOME.format(query=example("queues.md", "AS outcome")))
+    machine.python(program + ITEMS_WITH_EVERY_OUTCOME.format(query=example("queues.md", "FROM attempts")))
     printed = machine.run(example("tasks.md", "etcray queue show"))
     assert re.search(r"(?s)state +done.*result +2\n.*not cancelled", printed)
 

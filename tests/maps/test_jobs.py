@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import grpc
 import numpy
@@ -32,7 +33,8 @@ from etcray.config.option_table import LaunchOptions
 from etcray.launching.inspection.claiming import claim_name
 from etcray.launching.launch import first_facts
 from etcray.maps import MapChangedError, MapError, records, space
-from etcray.maps.running import draining, driver
+from etcray.maps.running import driver
+from etcray.maps.workers import host
 from etcray.member.maintenance import pressure
 from etcray.runtime import run_file
 from etcray_storage.proto.rpc_pb2 import NOSPACE, AlarmRequest
@@ -243,46 +245,31 @@ def test_the_command_deletes_one_job_with_its_files(jobs, local, tmp_path):
     assert not [*tmp_path.iterdir()]
 
 
-async def awaits(item):
-    return item
-
-
 def yields(item):
     yield item
 
 
-class Awaits:
-    async def __call__(self, item):
-        return item
-
-
-@pytest.mark.parametrize("function", [awaits, yields, Awaits, Awaits(), partial(awaits), partial(Awaits)])
-def test_a_function_that_a_call_does_not_run_is_refused(jobs, local, function):
-    if function is yields:
-        with pytest.raises(TypeError, match="does not run it"):
-            jobs.map(function, [1], name="j")
+def test_a_function_that_a_call_does_not_run_is_refused(jobs, local):
     with pytest.raises(TypeError, match="does not run it"):
-        jobs.drain(function, local.queue("q"))
+        jobs.map(yields, [1], name="j")
+    with pytest.raises(TypeError, match="does not run it"):
+        jobs.drain(yields, local.queue("q"))
 
 
-@pytest.mark.parametrize("hidden", [awaits, yields])
-def test_a_message_is_not_acknowledged_for_a_coroutine_or_generator(local, hidden):
-    queue = local.queue("q")
-    queue.put("item")
-    with pytest.raises(MapError, match="does not run it"):
-        draining.Handler(queue, lambda message: hidden(message), lambda: None)(None)
-    assert queue.get().attempt == 1
-
-
-def test_a_drain_that_finds_other_code_uses_no_attempt(local):
-    def verify():
-        raise MapError("another version")
+def test_a_drain_that_finds_other_code_uses_no_attempt(local, monkeypatch):
+    def verify(_manifest):
+        if queue.stats().active:
+            raise MapError("another version")
 
     queue = local.queue("q", max_attempts=1)
-    queue.put("item")
-    with pytest.raises(MapError, match="another version"):
-        draining.Handler(queue, print, verify)(None)
-    assert queue.get(timeout=0).attempt == 1
+    item = queue.put("item")
+    monkeypatch.setattr(host.sources, "verify", verify)
+    monkeypatch.setattr(host.ray, "get_runtime_context", lambda: Mock(was_current_actor_reconstructed=False))
+    worker = host.WorkerHost(host.packed(print, queue, {}, is_strict=True), "q", None)
+    wait_for(worker.begin)
+    worker.stop(30)
+    assert str(worker.begin().error) == "another version"
+    assert (queue.status(item).state, queue.status(item).attempts) == ("waiting", 0)
 
 
 @pytest.mark.parametrize(

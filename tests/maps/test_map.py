@@ -24,6 +24,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcray.maps import MapChangedError, MapError
+from etcray.maps.running import workers
 from etcray.support.processes import wait_until_gone
 from etcray_bench.etcd import free_ports
 from etcray_bench.programs import kills, maps, queues, waiters
@@ -348,6 +349,41 @@ def test_a_queue_is_drained_although_a_worker_dies(cluster):
             assert cluster.drain(work, queue, max_tasks=1).unfinished == 0
         assert lengths == {"a": 1, "kills once": 10, "later": 5}
         assert [letter.value for letter in queue.dead_letters()] == [7]
+        queue.delete()
+
+
+def test_a_drain_leaves_the_cpus_to_nested_tasks_and_stores_no_results(cluster):
+    def work(message):
+        return {ray.get(ray.remote(lambda: 1).remote())}
+
+    with cluster.client() as kv:
+        queue = kv.queue("nested", max_attempts=1)
+        queue.put_many(range(8))
+        stats = cluster.drain(work, queue)
+        assert (stats.unfinished, stats.dead, stats.consumers) == (0, 0, 0)
+        queue.delete()
+
+
+def test_a_drain_ends_if_its_workers_cannot_load_or_always_die(cluster, monkeypatch):
+    class Raises:
+        def __init__(self):
+            raise OSError("no model")
+
+        def __call__(self, message):
+            pass
+
+    class Dies(Raises):
+        def __init__(self):
+            os._exit(1)
+
+    monkeypatch.setattr(workers, "LOSSES_PER_WORKER_MAX", 0)
+    with cluster.client() as kv:
+        queue = kv.queue("undrained", max_attempts=1)
+        queue.put(1)
+        for kind, words in ((Raises, "no model"), (Dies, "2 workers of 'undrained' died")):
+            with pytest.raises(MapError, match=words):
+                cluster.drain(kind, queue)
+        assert queue.stats().ready == 1
         queue.delete()
 
 

@@ -120,14 +120,14 @@ def _write_queues(kv: Client, held: ExitStack) -> None:
     queue = held.enter_context(kv.queue("thumbnails", ttl=YEAR_SECONDS, max_attempts=2))
     queue.put("poison")
     for _ in range(2):
-        queue.get(timeout=30).nack("it failed")
+        queue.get(timeout=30).nack("it failed", delay=0)
     queue.put("done")
     queue.get(timeout=30).ack()
     queue.put_many(["held 1", "held 2"])
     messages = queue.get_many(2, timeout=30)
     held.callback(messages.clear)  # a message that is dropped returns to the queue
     queue.put("retried")
-    queue.get(timeout=30).nack("once")
+    queue.get(timeout=30).nack("once", delay=0)
     queue.put("single")
     queue.put_many(["packed 1", "packed 2", "packed 3"])
     queue.put("delayed", delay=30 * YEAR_SECONDS)
@@ -148,10 +148,10 @@ def _write_tasks(kv: Client) -> None:
         queue.get(timeout=30).ack(result={"words": 1})
         queue.put("b", id="failed")
         for _ in range(2):
-            queue.get(timeout=30).nack("it failed")
+            queue.get(timeout=30).nack("it failed", delay=0)
         assert queue.cancel(queue.put("c", id="cancelled"))
         queue.put("d", id="retried")
-        queue.get(timeout=30).nack("once")
+        queue.get(timeout=30).nack("once", delay=0)
         queue.put("e", id="urgent", priority=9)
         queue.put("f", id="delayed", delay=LIFE_SECONDS)
 

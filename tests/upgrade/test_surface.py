@@ -12,6 +12,9 @@ from tests.upgrade.surface import REQUIRED, surface
 
 pytestmark = pytest.mark.slow
 
+CHANGED_DEFAULTS = ("Client.queue(retry_delay=0)",)
+"""Each has an upgrade step in the changelog."""
+
 
 def recorded(kind):
     return set(Path(__file__).with_name(f"{kind}_by_{RELEASED}.txt").read_text().splitlines())
@@ -26,6 +29,7 @@ def test_everything_that_the_release_offered_is_there(offered: set[str]) -> None
     released = recorded("offered")
     assert len(released) > 1_000
     gone = {line for line in released - offered if not line.startswith(REQUIRED) and UNUSED_FIELD not in line}
+    gone = {line for line in gone if not line.endswith(CHANGED_DEFAULTS)}
     assert not gone, f"{len(gone)} that programs may use: {sorted(gone)[:20]}"
 
 

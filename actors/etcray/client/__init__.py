@@ -98,6 +98,7 @@ from etcray.client.objects.errors import (
     ValueTooLargeError,
 )
 from etcray.client.objects.queue_items import DeadLetter, QueueStats
+from etcray.client.objects.queue_listing import ItemPage, ListedItem
 from etcray.client.objects.queue_status import ItemStatus
 from etcray.client.objects.rate_limits import Admission
 from etcray.client.objects.updates import DictChange
@@ -232,11 +233,13 @@ __all__ = [
     "ItemExistsError",
     "ItemFailedError",
     "ItemNotFoundError",
+    "ItemPage",
     "ItemStatus",
     "KeyValue",
     "Lease",
     "LeaseLostError",
     "Limiter",
+    "ListedItem",
     "Lock",
     "LockLostError",
     "LockTimeoutError",

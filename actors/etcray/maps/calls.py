@@ -413,23 +413,21 @@ class Programs:
         max_tasks: int | None = None,
         ray_options: Mapping[str, Any] | None = None,
     ) -> QueueStats:
-        """Call `function(message)` on Ray, inside `with message:`, until every item of the queue is
-        acknowledged or dead. Workers that die are replaced. Returns the final state, and warns of dead
-        letters. `function` may be a class, and the options are those of `map`."""
+        """Run workers as `start_workers` does, until every item of the queue is acknowledged or dead. They
+        store no results. Returns the final state, and warns of dead letters. There are as many workers as
+        the backlog needs and the cluster holds, or at most `max_tasks`."""
         from etcray.client import Queue
         from etcray.client.core import steps
-        from etcray.maps.options import DEFERRED, check_function, is_async
-        from etcray.maps.running import draining
+        from etcray.maps.options import check_function
+        from etcray.maps.running import workers
 
         check_function(function, ray_options or {})
-        if is_async(function):
-            raise TypeError(DEFERRED)
         if not isinstance(queue, Queue):
             kind = type(queue).__name__
             raise TypeError(f"queue must come from a blocking client's queue(), not be a {kind}")
         if max_tasks is not None:
             steps.positive("max_tasks", max_tasks)
-        return draining.drain(self._ray_access(ray_options or {}), queue, function, max_tasks)
+        return workers.drain(self._ray_access(ray_options or {}), function, queue, max_tasks)
 
     def start_workers(
         self,
@@ -442,6 +440,7 @@ class Programs:
         rate: int | None = None,
         per: float = 1.0,
         grace: float = 10.0,
+        store_results: bool = True,
         ray_options: Mapping[str, Any] | None = None,
     ) -> Workers:
         """Run `count` Ray actors, each with a `Worker` that calls `function(message)` and stores the result.
@@ -465,8 +464,9 @@ class Programs:
             "rate": rate,
             "per": per,
             "grace": grace,
+            "store_results": store_results,
         }
         AsyncWorker(queue, print, **options)  # checks them
-        workers = Workers(self._ray_access(ray_options or {}), queue.name, grace)
-        workers._start(function, queue, count, options)
+        workers = Workers(self._ray_access(ray_options or {}), function, queue, options)
+        workers._start(count)
         return workers

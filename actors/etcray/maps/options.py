@@ -104,12 +104,6 @@ class Options:
         return replace(self, concurrency=concurrency, max_tasks=min(workers, concurrency))
 
 
-DEFERRED: Final = (
-    "calling an async or generator function does not run it: pass a plain function, which may call "
-    "asyncio.run() or list()"
-)
-
-
 def _makes_callables(target: Any) -> bool:
     return isinstance(target, type) and any("__call__" in vars(base) for base in target.__mro__)
 

@@ -5,66 +5,34 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future
-from contextlib import suppress
-from functools import partial
-from typing import Any, Final, NamedTuple
-
-from msgspec.structs import replace
+from typing import Any, Final
 
 from etcray.client.aio.loops import running_loop
-from etcray.client.aio.message import AsyncMessage
 from etcray.client.core.leases import logger
-from etcray.client.core.requests import Put
 from etcray.client.generated.message import Message
 from etcray.client.generated.queue import Queue
-from etcray.client.objects.errors import FencedError
-from etcray.client.objects.queue_items import delay_ns, text_of
+from etcray.client.objects.queue_items import text_of
+from etcray.client.objects.queue_settlement import (
+    Failed,
+    Interrupted,
+    Released,
+)
 from etcray.client.workers.blocking import Worker
-from etcray.client.workers.calls import Outcome
-from etcray.client.workers.worker import AsyncWorker
 from etcray.serve import tasks
 
 UNKNOWN_PAUSE_SECONDS: Final = 5.0
 """A task without a handler in this replica is offered to the replicas again after this long."""
 
 
-class _Declined(NamedTuple):
-    """Takes the place of a result, if the handler has not run to its end. Without a reason, the task is
-    released."""
-
-    reason: str = ""
-    is_unknown: bool = False
-
-
-class _TaskWorker(AsyncWorker):
-    unknown_task_wait: float
-
-    def _start(self) -> asyncio.Task[None]:
-        work = super()._start()
-        self._queue._layout.on_last_failure = self._given._layout.on_last_failure
-        return work
-
-    async def _settle(self, message: AsyncMessage[Any], outcome: Outcome | None) -> None:
-        if outcome is not None and isinstance(outcome.result, _Declined):
-            with suppress(FencedError):
-                await self._despite_outages(partial(message._return, self._after(message, outcome.result)))
-            outcome = None
-        await super()._settle(message, outcome)
-
-    def _after(self, message: AsyncMessage[Any], declined: _Declined) -> list[Put]:
-        """The item counts the returns of an unknown task, so time in a backlog is not part of its wait."""
-        layout, name, item = self._queue._layout, message._name, message._delivery.item
-        if not declined.reason:
-            return layout.after_release(name, item)
-        left = self.unknown_task_wait - item.interruptions * UNKNOWN_PAUSE_SECONDS
-        if declined.is_unknown and left > 0:
-            if not item.interruptions:
-                logger.warning("task %s waits for another replica: %s", message.id, declined.reason)
-            due = message._due(delay_ns(min(left, UNKNOWN_PAUSE_SECONDS)))
-            return layout.after_release(name, replace(item, interruptions=item.interruptions + 1), due)
-        logger.error("task %s cannot be processed: %s", message.id, declined.reason)
-        last = replace(item, is_last=True, interruptions=0)
-        return layout.after_failure(name, last, tasks.UNPROCESSABLE + declined.reason, None)
+def _unprocessable(message: Message[Any], reason: str, wait: float = 0) -> Interrupted:
+    """The item counts its returns, so time in a backlog is not part of its `wait`."""
+    returns = message.hold.delivery.item.interruptions
+    if (left := wait - returns * UNKNOWN_PAUSE_SECONDS) <= 0:
+        logger.error("task %s cannot be processed: %s", message.id, reason)
+    elif not returns:
+        logger.warning("task %s waits for another replica: %s", message.id, reason)
+    failure = Failed(tasks.UNPROCESSABLE + reason, is_final=True)
+    return Interrupted(failure, wait / UNKNOWN_PAUSE_SECONDS, min(left, UNKNOWN_PAUSE_SECONDS))
 
 
 class Consumer(Worker):
@@ -80,10 +48,8 @@ class Consumer(Worker):
     ) -> None:
         if not unknown_task_wait >= 0:
             raise ValueError(f"unknown_task_wait must be at least 0 seconds, not {unknown_task_wait!r}")
-        super().__init__(queue, self._call)
-        self._worker = worker = _TaskWorker(queue, self._call, **options)
-        worker.unknown_task_wait = unknown_task_wait
-        self._handlers = handlers
+        super().__init__(queue, self._call, **options)
+        self._handlers, self._unknown_task_wait = handlers, unknown_task_wait
 
     def start(self) -> None:
         if self.state == "running":
@@ -117,9 +83,9 @@ class Consumer(Worker):
         try:
             name, args, kwargs = tasks.parts_of(message.value)
         except Exception as error:
-            return _Declined(text_of(error))
+            return _unprocessable(message, text_of(error))
         if (handler := self._handlers.get(name)) is None:
-            return _Declined(f"no handler is named {name!r}", is_unknown=True)
+            return _unprocessable(message, f"no handler is named {name!r}", self._unknown_task_wait)
         result = handler(*args, **kwargs)
         if asyncio.iscoroutine(result) and self._replica_loop is not None:
             return self._on_loop(result, self._replica_loop)
@@ -130,7 +96,7 @@ class Consumer(Worker):
         ended = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_without_exit(call), loop))
         try:
             await asyncio.wait([ended, self._blocked], return_when=asyncio.FIRST_COMPLETED)
-            return ended.result() if ended.done() else _Declined()
+            return ended.result() if ended.done() else Released()
         finally:
             ended.cancel()
 

@@ -150,5 +150,5 @@ def test_closing_releases_the_items_of_earlier_leases_too(kv):
         queue.put_many(range(3))
         kept = queue.get()
         queue.get()  # dropped, which retires the lease
-        assert queue.get()._holder is not kept._holder
+        assert queue.get().hold.holder is not kept.hold.holder
     assert (queue.stats().ready, queue.stats().consumers) == (3, 0)

@@ -83,7 +83,7 @@ def test_items_that_were_put_together_are_counted_taken_and_settled_in_any_parts
     assert queue.ack_many([first[0], first[0]])
     with pytest.raises(FencedError):
         queue.ack_many(first)
-    first[1].nack()
+    first[1].nack(delay=0)
     assert counts() == (123, 6)
     queue.close()
     assert counts() == (129, 0)
@@ -173,6 +173,7 @@ def test_failures_are_retried_later_and_end_as_dead_letters(kv):
     assert (stats.ready, stats.delayed, stats.active, stats.dead, stats.consumers) == (0, 1, 0, 1, 1)
     (letter,) = queue.dead_letters()
     assert (letter.id, letter.value, letter.error) == (item, {"n": 1}, "OSError: disk 2 of 2")
+    assert "raise OSError(" in letter.traceback
     queue.delete_dead([])
     assert (queue.retry_dead([later]), queue.retry_dead([item, item])) == (0, 1)
     with queue.get(timeout=0) as message:
@@ -195,21 +196,24 @@ def test_a_forgotten_message_or_handle_lets_its_lease_run_out(local):
     queue = local.queue("q", ttl=1)
     queue.put_many(list("abc"))
     kept, forgotten = queue.get_many(2)
-    lease = kept._holder.lease
+    lease = kept.hold.holder.lease
     del forgotten
     assert not lease.is_abandoned
     kept.ack()
     assert lease.is_abandoned
     last = queue.get()
     last.ack()
-    assert last._holder.lease is not lease
+    assert last.hold.holder.lease is not lease
     del queue, kept, last
     wait_for(lambda: not len(local._renewer.schedule))
 
 
 @pytest.mark.slow
 def test_the_largest_values_pass_through_every_state(kv):
-    queue, values = kv.queue("q", "pickle", max_attempts=2), [os.urandom(2**20 - 100) for _ in range(3)]
+    queue, values = (
+        kv.queue("q", "pickle", max_attempts=2, retry_delay=0),
+        [os.urandom(2**20 - 100) for _ in range(3)],
+    )
     queue.put_many(values)
     held = [queue.get_many() for _ in values]
     queue.close()
@@ -310,7 +314,7 @@ def test_a_block_returns_the_item_after_an_acknowledgement_that_failed(local):
         with_missing_lease,
         with_bad_delay,
     ]
-    with local.queue("q") as queue:
+    with local.queue("q", retry_delay=0) as queue:
         queue.put("a")
         for attempt, fail in enumerate(failures, 1):
             with queue.get(timeout=0) as message:
@@ -333,7 +337,7 @@ def test_draining_waits_for_the_items_of_other_consumers(local):
         drained = pool.submit(drain)
         wait_for(lambda: queue.stats().unfinished == 1)
         assert not drained.done()
-        local.find_lease(held._holder.lease.id).revoke()
+        local.find_lease(held.hold.holder.lease.id).revoke()
         assert drained.result(30) == list("bcda")
 
 
@@ -370,6 +374,6 @@ def test_closing_takes_back_the_items_of_dead_consumers_too(local):
     dying.put_many([1, 2])
     message = dying.get()
     closing.get().ack()
-    local.find_lease(message._holder.lease.id).revoke()
+    local.find_lease(message.hold.holder.lease.id).revoke()
     closing.close()
     assert closing.join(0)

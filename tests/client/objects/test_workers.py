@@ -12,6 +12,8 @@ import pytest
 
 from etcray import AsyncClient, AsyncWorker, Worker
 from etcray.client import ItemFailedError, Put, UnavailableError, Version
+from etcray.client.errors import ExhaustedError
+from etcray.client.objects import queue_calls
 from etcray.client.workers import worker as workers
 from etcray_storage.errors import Code
 from tests.waiting import wait_for
@@ -21,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    for name in ("RETRY_SECONDS_FIRST", "OUTAGE_PAUSE_SECONDS", "CHECK_SECONDS", "OVERRUN_SECONDS"):
+    for name in ("OUTAGE_PAUSE_SECONDS", "CHECK_SECONDS", "OVERRUN_SECONDS"):
         monkeypatch.setattr(workers, name, 0.02)
 
 
@@ -268,3 +270,29 @@ def test_a_forked_child_does_not_inherit_the_handler_of_sigterm():
         "    assert os.wait()[1] == signal.SIGTERM"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_a_worker_can_store_no_results(timed):
+    queue = timed.queue("q", max_attempts=1)
+    functions = {"unencodable": lambda: {1}, "generator": lambda: (one for one in ())}
+    ids = [queue.put(name, id=name) for name in functions]
+    with Worker(queue, lambda message: functions[message.value](), store_results=False):
+        assert queue.join(30)
+    assert [(one.state, one.result) for one in map(queue.status, ids)] == [("done", None), ("failed", None)]
+
+
+def test_a_result_without_room_fails_its_attempt_and_the_worker_goes_on(timed, monkeypatch, caplog):
+    def settle_unless_large(context, layout, deliveries, operations, conditions):
+        if any(b"x" * 1_000 in one.message.request_put.value for one in operations):
+            raise ExhaustedError(Code.RESOURCE_EXHAUSTED, "no room")
+        return settle(context, layout, deliveries, operations, conditions)
+
+    settle = queue_calls.settle
+    monkeypatch.setattr(queue_calls, "settle", settle_unless_large)
+    queue = timed.queue("q", max_attempts=2, retry_delay=0)
+    queue.put(1_000)
+    small = queue.put(1)
+    with Worker(queue, lambda message: "x" * message.value):
+        assert queue.join(30)
+    assert [(one.attempts, "no room" in one.error) for one in queue.dead_letters()] == [(2, True)]
+    assert (queue.result(small), "no room" in caplog.text) == ("x", True)

@@ -36,6 +36,9 @@ from etcray.client.core.watching import WatchOptions
 from etcray.client.local_sql import Directory, LocalCopy
 from etcray.client.objects.codecs import Codec
 from etcray.client.objects.queue_items import QUEUES, RESULT_TTL
+from etcray.client.objects.queue_settlement import (
+    RETRY_DELAY,
+)
 from etcray.client.sql import Parameters, SqlCall, SqlResult
 from etcray.client.values import Data, key_interval
 from etcray.client.watchers import WatchersCall
@@ -232,16 +235,18 @@ class AsyncClient(AsyncCaller):
         *,
         ttl: int = 10,
         max_attempts: int = 5,
-        retry_delay: float = 0,
+        retry_delay: float = RETRY_DELAY,
         keep_revisions: int | None = None,
         result_ttl: float | None = RESULT_TTL,
     ) -> AsyncQueue[Any]:
-        """A durable work queue. A dead consumer's messages return after `ttl` seconds, and rejected ones
-        after `retry_delay`; an item that fails `max_attempts` times becomes a dead letter. With
-        `keep_revisions`, consumers compact the whole store, keeping at least so many revisions. The
-        status and result of an item that this handle finishes are kept for `result_ttl`
+        """A durable work queue. A dead consumer's messages return after `ttl` seconds. A failed item returns
+        after `retry_delay`, which doubles with each failure up to a minute; after `max_attempts` failures it
+        becomes a dead letter. With `keep_revisions`, consumers compact the whole store, keeping at least so
+        many revisions. The status and result of an item that this handle finishes are kept for `result_ttl`
         seconds; None is for ever."""
-        return AsyncQueue(self, name, codec, ttl, max_attempts, retry_delay, keep_revisions, result_ttl)
+        # Stored hashes of `map` jobs have 0 for a handle's default, so no pause is passed as less than 1 ns.
+        delay = 0 if retry_delay == RETRY_DELAY else 1e-10 if retry_delay == 0 else retry_delay
+        return AsyncQueue(self, name, codec, ttl, max_attempts, delay, keep_revisions, result_ttl)
 
     async def queues(self) -> list[str]:
         """The names of all queues that have items or consumers, or were written to in the last minutes."""

@@ -5,20 +5,30 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
-from msgspec.structs import replace
-
 from etcray.client.compare import Condition
 from etcray.client.core.leases import logger
 from etcray.client.core.requests import Operation
 from etcray.client.errors import EtcrayError
 from etcray.client.objects import queue_items
 from etcray.client.objects.handles import MISSING
-from etcray.client.objects.queue_consumer import Holder
 from etcray.client.objects.queue_items import (
     FAILED_ACK,
     Delivery,
-    delay_ns,
-    text_of,
+)
+from etcray.client.objects.queue_settlement import (
+    Done,
+    Failed,
+    Interrupted,
+    Released,
+    failure_of,
+)
+from etcray.client.objects.queue_states import (
+    ATTEMPTED,
+    CANCELLED,
+    FINISHED,
+    Event,
+    Hold,
+    Holder,
 )
 
 if TYPE_CHECKING:
@@ -39,17 +49,14 @@ class AsyncMessage(Generic[V]):
     long as the queue handle that received the message keeps its lease."""
 
     def __init__(self, queue: AsyncQueue[V], delivery: Delivery, holder: Holder | None = None) -> None:
-        self._holder = holder
-        self._queue = queue
-        self._delivery = delivery
-        self._is_settled = self._is_copied = self._was_tried = self._is_cancelled = False
-        self._name = queue_items.name_in(delivery.key)
+        self.hold = Hold(delivery, holder)
+        self._queue, self._delivery = queue, delivery
         self._decoded: list[V] = []
 
     @property
     def id(self) -> str:
         """The same for every delivery of the item."""
-        return queue_items.id_of(self._name)
+        return queue_items.id_of(queue_items.name_in(self._delivery.key))
 
     @property
     def attempt(self) -> int:
@@ -60,7 +67,7 @@ class AsyncMessage(Generic[V]):
     def is_cancelled(self) -> bool:
         """A `Worker` sets this when the function should stop, because its result will be refused: the item
         was cancelled, has exceeded its time limit, or has returned to the queue."""
-        return self._is_cancelled
+        return self.hold.state in CANCELLED
 
     @property
     def value(self) -> V:
@@ -77,65 +84,39 @@ class AsyncMessage(Generic[V]):
 
         Returns False, and changes nothing, if a condition in `compare` does not hold. Raises FencedError if
         the message is already settled, was cancelled or has returned to the queue."""
-        queue, self._was_tried = self._queue, True
-        encoded = None if result is MISSING else queue_items.new_item(result, queue._codec)
-        record = queue._layout.after_success(self._name, self._delivery.item, encoded)
-        return await queue._settle([self], [*record, *operations], compare)
+        self.hold.note(Event.TRY)
+        encoded = None if result is MISSING else queue_items.new_item(result, self._queue._codec)
+        return await self._queue._end(self.hold, Done(encoded), operations, compare)
 
     async def nack(self, error: str = "", delay: float | None = None) -> None:
-        """Return the item to the queue after `delay` seconds (default: the queue's `retry_delay`), or make
-        it a dead letter if this was its last attempt. Raises FencedError as `ack` does."""
-        queue, self._was_tried = self._queue, True
-        due = self._due(queue._retry_delay_ns if delay is None else delay_ns(delay))
-        await self._return(queue._layout.after_failure(self._name, self._delivery.item, str(error), due))
+        """Return the item to the queue after `delay` seconds (default: the queue's `retry_delay`, doubled for
+        each earlier failure), or make it a dead letter if this was its last attempt. Raises FencedError as
+        `ack` does."""
+        await self._queue._end(self.hold, Failed(str(error), delay=delay))
 
     async def release(self, delay: float = 0) -> None:
         """Return the item to the queue after `delay` seconds, without using up an attempt. Raises FencedError
         as `ack` does."""
-        self._was_tried = True
-        due = self._due(delay_ns(delay))
-        await self._return(self._queue._layout.after_release(self._name, self._delivery.item, due))
-
-    def _due(self, wait_ns: int) -> int | None:
-        return self._queue._context.wall_ns() + wait_ns if wait_ns else None
-
-    async def _return(self, operations: Sequence[Operation]) -> None:
-        await self._queue._settle([self], operations, ())
-        self._queue._consumer.rewind()
-
-    def _forget(self) -> None:
-        """The item is no longer this delivery's."""
-        if self._holder is not None:
-            self._holder.forget(self._delivery.key, is_settled=True)
+        await self._queue._end(self.hold, Released(delay))
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if self._is_settled or self._is_cancelled:  # its worker knows why, and settles it
+        if (state := self.hold.state) in (*FINISHED, *CANCELLED):
             return
         if error is None:
-            await (self.nack(FAILED_ACK) if self._was_tried else self.ack())
+            await (self.nack(FAILED_ACK) if state in ATTEMPTED else self.ack())
             return
-        item = self._delivery.item
+        failure = failure_of(error)
+        end = failure if isinstance(error, Exception) else Interrupted(failure, INTERRUPTIONS_MAX)
         try:
-            if isinstance(error, Exception) or item.interruptions >= INTERRUPTIONS_MAX:
-                await self.nack(text_of(error))
-            else:
-                item = replace(item, interruptions=item.interruptions + 1)
-                await self._return(self._queue._layout.after_release(self._name, item))
-        except EtcrayError as failure:
-            logger.warning("message %s was not returned to its queue yet: %s", self.id, failure)
-
-    def __del__(self) -> None:
-        if self._holder is not None and self._delivery.key in self._holder.outstanding:
-            self._holder.forget(self._delivery.key, is_settled=self._is_copied)
+            await self._queue._end(self.hold, end)
+        except EtcrayError as refusal:
+            logger.warning("message %s was not returned to its queue yet: %s", self.id, refusal)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        self._is_copied = True
-        if self._holder is not None:
-            self._holder.has_copies = True
-        return type(self), (self._queue, self._delivery)
+        return type(self), (self._queue, self.hold.lend())
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.id!r}, attempt={self.attempt})"

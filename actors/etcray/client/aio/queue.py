@@ -19,9 +19,9 @@ from etcray.client.core.requests import Operation, Put
 from etcray.client.core.steps import BATCH_ITEMS_MAX
 from etcray.client.errors import EtcrayError
 from etcray.client.many import listed
-from etcray.client.objects import codecs, queue_batches, queue_calls, queue_items, queue_status
+from etcray.client.objects import codecs, queue_batches, queue_calls, queue_items, queue_listing, queue_status
 from etcray.client.objects.codecs import Codec
-from etcray.client.objects.errors import FencedError
+from etcray.client.objects.errors import FencedError, ItemExistsError
 from etcray.client.objects.queue_batches import Write
 from etcray.client.objects.queue_consumer import Consumer, Demand
 from etcray.client.objects.queue_items import (
@@ -32,7 +32,20 @@ from etcray.client.objects.queue_items import (
     QueueStats,
     delay_ns,
 )
+from etcray.client.objects.queue_listing import ItemPage, Place
+from etcray.client.objects.queue_settlement import (
+    RETRY_DELAY,
+    Done,
+    Ending,
+    Released,
+    settlement,
+)
+from etcray.client.objects.queue_states import (
+    Event,
+    Hold,
+)
 from etcray.client.objects.queue_status import ItemStatus
+from etcray_storage.errors import Code
 
 V = TypeVar("V")
 
@@ -60,9 +73,8 @@ class AsyncQueue(AsyncHandle, Generic[V]):
             self._arguments += (result_ttl,)
         self.name = name
         self._layout = Layout(steps.object_prefix("queues", name))
-        self._policy = queue_items.policy_of(result_ttl, retry_delay)
+        self._policy = queue_items.policy_of(result_ttl, retry_delay or RETRY_DELAY)
         self._codec = codecs.checked(codec)
-        self._retry_delay_ns = delay_ns(retry_delay)
         self._newest_ns = 0
         self._consumer = Consumer(
             self._layout,
@@ -74,47 +86,77 @@ class AsyncQueue(AsyncHandle, Generic[V]):
 
     # --- producers --------------------------------------------------------------------------------
 
-    def _new_items(self, values: Iterable[V], delay: float) -> tuple[list[tuple[bytes, Item]], int | None]:
-        """Ids and items, and when they are due. The ids of one handle grow even if its clock is set back."""
+    def _new_items(
+        self, values: Iterable[V], delay: float, ids: Iterable[str] | None = None, priority: int = 0
+    ) -> tuple[list[tuple[bytes, Item]], int | None]:
+        """Names and items, and when they are due. A handle's names grow even if its clock is set back."""
         wait_ns = delay_ns(delay)
         items = [queue_items.new_item(value, self._codec) for value in listed(values, "items")]
         first = max(self._context.wall_ns(), self._newest_ns + 1)
         self._newest_ns = first + len(items)
         suffix = b"-%012x" % self._context.random.getrandbits(48)
-        named = [(queue_items.stamp(at) + suffix, item) for at, item in enumerate(items, first + wait_ns)]
-        return named, first + wait_ns if wait_ns else None
+        plain = [queue_items.stamp(first + wait_ns + number) + suffix for number in range(len(items))]
+        names = queue_items.all_named(plain, None if ids is None else listed(ids, "ids"), priority)
+        return list(zip(names, items, strict=True)), first + wait_ns if wait_ns else None
 
-    async def put(self, value: V, delay: float = 0, *, id: str | None = None, priority: int = 0) -> str:
+    async def put(
+        self, value: V, delay: float = 0, *, id: str | None = None, priority: int = 0, exist_ok: bool = True
+    ) -> str:
         """Add an item, exactly once, and return its id. It is not delivered for `delay` seconds. Items with a
-        higher `priority`, from 0 to 9, are delivered first. If the queue knows the `id`, nothing is added."""
+        higher `priority`, from 0 to 9, are delivered first. If the queue knows the `id`, and that item was
+        not cancelled, nothing is added; `exist_ok=False` then raises ItemExistsError."""
         layout = self._layout
-        ((plain, item),), due = self._new_items([value], delay)
-        name = queue_items.named(plain, id, priority)
-        puts = [Put(layout.waiting_key(name, due), queue_items.encode_item(item)), *layout.unfinished(name)]
-        guard = None if id is None else layout.record_key(name)
-        await batching.write(
+        items, due = self._new_items([value], delay, None if id is None else [id], priority)
+        ((name, item),) = items
+        known = await batching.write(
             self._client,
             layout,
             queue_batches.put_all,
-            Write(puts, guard),
-            partial(queue_calls.put_one, self._context, layout, guard, puts),
+            Write(layout.put_item(name, item, due), None if id is None else layout.record_key(name)),
+            partial(queue_calls.put, self._context, layout, items, due),
         )
-        return name.decode() if id is None else id
+        if isinstance(known, list) and not exist_ok:
+            self._refuse(known)
+        return queue_items.id_of(name)
 
-    async def put_many(self, values: Iterable[V], delay: float = 0) -> list[str]:
-        """All values are encoded before the first is stored. Up to 100 items and 1 MiB are stored
-        atomically; more may take several transactions."""
-        items, due = self._new_items(values, delay)
-        await self._run(queue_calls.put(self._context, self._layout, items, due))
-        return [name.decode() for name, _ in items]
+    async def put_many(
+        self,
+        values: Iterable[V],
+        delay: float = 0,
+        *,
+        ids: Iterable[str] | None = None,
+        priority: int = 0,
+        exist_ok: bool = True,
+    ) -> list[str]:
+        """As `put`, with one of `ids` for each value. All values are encoded before the first is stored. Up
+        to 100 items and 1 MiB are stored atomically; more may take several transactions."""
+        items, due = self._new_items(values, delay, ids, priority)
+        known = await self._run(queue_calls.put(self._context, self._layout, items, due))
+        if not exist_ok:
+            self._refuse(known)
+        return [queue_items.id_of(name) for name, _ in items]
 
-    def prepare_put(self, value: V, delay: float = 0) -> Put:
-        """The put as an operation for `Message.ack`, `State.save` or a transaction. Use it once."""
-        return self.prepare_put_many([value], delay)[0]
+    def _refuse(self, known: Sequence[str]) -> None:
+        if known:
+            others = f" and {len(known) - 1} more" if len(known) > 1 else ""
+            message = (
+                f"the queue {self.name!r} knows the id {known[0]!r}{others}, and has added nothing for it: "
+                "`discard` frees the id of an item that is done, and `delete_dead` that of a failed one"
+            )
+            raise ItemExistsError(Code.ALREADY_EXISTS, message, tuple(known))
 
-    def prepare_put_many(self, values: Iterable[V], delay: float = 0) -> list[Put]:
+    def prepare_put(
+        self, value: V, delay: float = 0, *, id: str | None = None, priority: int = 0
+    ) -> Operation:
+        """The put as an operation for `Message.ack`, `State.save` or a transaction. Use it once, and name an
+        id only once in a transaction."""
+        return self.prepare_put_many([value], delay, ids=None if id is None else [id], priority=priority)[0]
+
+    def prepare_put_many(
+        self, values: Iterable[V], delay: float = 0, *, ids: Iterable[str] | None = None, priority: int = 0
+    ) -> list[Operation]:
         """As `prepare_put`, and as cheap as `put_many`. Use all the operations in one transaction."""
-        entries = queue_calls.puts_of(self._layout, *self._new_items(values, delay))
+        entries = queue_calls.puts_of(self._layout, *self._new_items(values, delay, ids, priority))
         return [put for entry in entries for put in entry]
 
     def _puts_if_new(
@@ -157,6 +199,11 @@ class AsyncQueue(AsyncHandle, Generic[V]):
         which it is not if it was done, had failed, or is unknown."""
         return await self._run(queue_status.cancel(self._context, self._layout, id, self._policy))
 
+    async def discard(self, id: str) -> bool:
+        """Delete the record of an item that is done or cancelled. That drops its result, and frees its id.
+        Returns whether the item is now unknown, which it is not if it is waiting, running or has failed."""
+        return await self._run(queue_status.discard(self._context, self._layout, id))
+
     # --- consumers --------------------------------------------------------------------------------
 
     async def get(self, timeout: float | None = None) -> AsyncMessage[V] | None:
@@ -193,10 +240,10 @@ class AsyncQueue(AsyncHandle, Generic[V]):
 
     async def _give_back(self, messages: Sequence[AsyncMessage[V]]) -> None:
         """Release messages whose callers are gone."""
-        puts = [put for one in messages for put in self._layout.after_release(one._name, one._delivery.item)]
+        holds = [message.hold for message in messages]
         try:
-            if messages:
-                await self._settle(messages, puts, ())
+            if holds:
+                await self._settle(holds, [put for one in holds for put in self._writes(one, Released())], ())
                 self._consumer.rewind()
         except EtcrayError as error:
             if not isinstance(error, FencedError):  # `close` may have been faster
@@ -206,41 +253,50 @@ class AsyncQueue(AsyncHandle, Generic[V]):
         self, messages: Sequence[AsyncMessage[V]], *operations: Operation, compare: Sequence[Condition] = ()
     ) -> bool:
         """As `Message.ack`, for up to 100 messages in one transaction: all of them, or none."""
-        messages = listed(messages, "messages")
-        for message in messages:
-            message._was_tried = True
-        if len(messages) > BATCH_ITEMS_MAX:
+        holds = [message.hold for message in listed(messages, "messages")]
+        for hold in holds:
+            hold.note(Event.TRY)
+        if len(holds) > BATCH_ITEMS_MAX:
             raise ValueError(f"one transaction acknowledges at most {BATCH_ITEMS_MAX} messages")
-        if any(message._queue.name != self.name for message in messages):
+        if not all(hold.delivery.key.startswith(self._layout.prefix) for hold in holds):
             raise ValueError(f"a message is from another queue than {self.name!r}")
-        items = {message._name: message._delivery.item for message in messages}
+        items = {queue_items.name_in(hold.delivery.key): hold.delivery.item for hold in holds}
         records = self._layout.after_successes(items.items())
-        return await self._settle(messages, [*records, *operations], compare)
+        return await self._settle(holds, [*records, *operations], compare)
+
+    def _writes(self, hold: Hold, end: Ending) -> list[Put]:
+        name, item, context = queue_items.name_in(hold.delivery.key), hold.delivery.item, self._context
+        return settlement(self._layout, name, item, end, context.wall_ns(), context.random.random())
+
+    async def _end(
+        self, hold: Hold, end: Ending, operations: Sequence[Operation] = (), compare: Sequence[Condition] = ()
+    ) -> bool:
+        hold.note(Event.TRY)
+        is_done = await self._settle([hold], [*self._writes(hold, end), *operations], compare)
+        if not isinstance(end, Done):
+            self._consumer.rewind()
+        return is_done
 
     async def _settle(
-        self,
-        messages: Sequence[AsyncMessage[V]],
-        operations: Sequence[Operation],
-        compare: Sequence[Condition],
+        self, holds: Sequence[Hold], operations: Sequence[Operation], compare: Sequence[Condition]
     ) -> bool:
-        """Delete the messages' keys, and apply the operations."""
-        deliveries = [message._delivery for message in messages]
+        """Delete the deliveries' keys, and apply the operations."""
+        deliveries = [hold.delivery for hold in holds]
         alone = partial(queue_calls.settle, self._context, self._layout, deliveries, operations, compare)
-        if len(messages) != 1 or compare or not queue_batches.can_share(operations):
-            is_done = await self._run(alone())
-        else:
-            write = Write(operations, deliveries[0].key, deliveries[0])
-            try:
+        try:
+            if len(holds) != 1 or compare or not queue_batches.can_share(operations):
+                is_done = await self._run(alone())
+            else:
+                write = Write(operations, deliveries[0].key, deliveries[0])
                 is_done = await batching.write(
                     self._client, self._layout, queue_batches.settle_all, write, alone
                 )
-            except FencedError:
-                messages[0]._forget()
-                raise
-        if is_done:
-            for message in messages:
-                message._is_settled = True
-                message._forget()
+        except FencedError:
+            if len(holds) == 1:  # Of several, it is not known which is gone.
+                holds[0].note(Event.LOSE)
+            raise
+        for hold in holds if is_done else ():
+            hold.note(Event.COMMIT)
         return bool(is_done)
 
     async def close(self) -> None:
@@ -263,6 +319,12 @@ class AsyncQueue(AsyncHandle, Generic[V]):
 
     async def stats(self) -> QueueStats:
         return await self._run(queue_calls.stats(self._context, self._layout, self.name))
+
+    async def items(self, state: Place, limit: int = 100, *, after: str | None = None) -> ItemPage:
+        """A page of the items that are `ready`, `delayed`, `active` or `dead`: at most `limit` (up to 1,000),
+        and about 8 MiB. An item that moves between two pages may be missed, or come twice."""
+        listing = queue_listing.page(self._context, self._layout, self._codec, state, limit, after)
+        return await self._run(listing)
 
     async def dead_letters(self, limit: int = 100) -> list[DeadLetter]:
         """The oldest items that failed on their last attempt."""

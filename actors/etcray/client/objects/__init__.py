@@ -23,7 +23,9 @@ Protocols are pure generators of `core.steps`, which tests interleave under a se
     rate_limits      limiters, which likewise use ADMIT
     permits, rounds  semaphores, barriers
     queue_items      the keys of a queue; queue_consumer claims items; queue_calls does everything else
+    queue_states     the states of a delivery and of a consumer; queue_settlement ends an attempt
     queue_status     the status, result and cancellation of one item
+    queue_listing    the items in one state, a page at a time
     queue_batches    puts and acknowledgements of concurrent callers in one transaction
     codecs, errors   values to bytes; the exceptions
     pickling         pickles whose instances keep their class

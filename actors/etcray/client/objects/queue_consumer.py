@@ -22,23 +22,22 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from etcray.client.compare import CreateRevision
+from etcray.client.compare import CreateRevision, Version
 from etcray.client.core import calls, loans, steps
-from etcray.client.core.leases import RENEWALS_PER_TTL, OwnedLease
+from etcray.client.core.leases import RENEWALS_PER_TTL
 from etcray.client.core.requests import Put, Range, TxnParts
 from etcray.client.core.steps import (
     BATCH_ITEMS_MAX,
     VALUE_BYTES_MAX,
     Context,
     Keep,
-    Pause,
     SpareLease,
     Steps,
     Wait,
     as_range,
 )
 from etcray.client.core.watching import WatchEvent
-from etcray.client.errors import CompactedError
+from etcray.client.errors import CompactedError, NotFoundError
 from etcray.client.objects import queue_calls
 from etcray.client.objects.queue_items import (
     CONSUMER_GONE,
@@ -58,7 +57,13 @@ from etcray.client.objects.queue_items import (
     time_in,
     unpacked,
 )
-from etcray.client.results import KeyValue, LeaseResult, RangeResult
+from etcray.client.objects.queue_states import (
+    CLAIMING,
+    Event,
+    Holder,
+    State,
+)
+from etcray.client.results import KeyValue, RangeResult
 from etcray.client.values import prefix_end
 
 MAINTENANCE_SECONDS: Final = 1.0
@@ -74,37 +79,10 @@ FRESH_SECONDS: Final = 0.25
 """A failed claim counts as contention only if its candidates were read less than this long ago."""
 EMPTIED_SECONDS: Final = 0.05
 """For so long after a claim has emptied the queue, shared `get`s watch from its revision without a read."""
-CLAIM_PAUSE_SECONDS: Final = 0.005
-CLAIM_PAUSES_MAX: Final = 400
-"""How often a call waits for a claim or a registration that another has on its way."""
-RETIRED_MAX: Final = 16
+HOLDERS_MAX: Final = 16
 WINDOW_KEYS: Final = 2_048
 """etcd visits every key of a range to count them, whatever the limit. So the range of a long queue is
 narrowed to about this many."""
-
-
-class Holder:
-    """A consumer's lease. It is renewed while any item that it holds can still be settled."""
-
-    def __init__(self, lease: OwnedLease, spares: dict[int, SpareLease]) -> None:
-        self.lease = lease
-        self.spares = spares
-        self.has_copies = False
-        """Whether a message was pickled, so that it is unknown when its item is settled."""
-        self.name = b"%x" % lease.id
-        self.is_retired = False
-        self.outstanding: set[object] = set()
-        self.claims: set[bytes] = set()
-        """The claims that have no answer yet."""
-
-    def forget(self, token: object, *, is_settled: bool) -> None:
-        """Stop tracking a delivery. An unsettled item returns only when the lease ends, so the lease then
-        claims no more items. Finalizers call this, so it takes no lock."""
-        self.outstanding.discard(token)
-        if not is_settled:
-            self.is_retired = True
-        if self.is_retired and not self.outstanding:
-            self.lease.is_abandoned = True
 
 
 @dataclass(slots=True)
@@ -144,26 +122,22 @@ class _Head:
         return event.key >= layout.ready
 
 
-def _until(is_done: Callable[[], bool]) -> Steps[None]:
-    for _ in range(CLAIM_PAUSES_MAX):
-        if is_done():
-            return
-        yield Pause(CLAIM_PAUSE_SECONDS)
-
-
 class Consumer:
     def __init__(
-        self, layout: Layout, ttl: int, max_attempts: int, keep_revisions: int | None, policy: Policy
+        self,
+        layout: Layout,
+        ttl: int,
+        max_attempts: int,
+        keep_revisions: int | None,
+        policy: Policy = Policy(),  # noqa: B008
     ) -> None:
         self._policy = policy
-        self._holder: Holder | None = None
-        self._retired: list[Holder] = []
-        """Earlier holders that may still have items, for `close`."""
-        self._registering: list[object] = []
-        """One entry for each registration on its way. The others wait for the first."""
+        self._holders: list[Holder] = []
+        """The last one claims. Earlier ones may still have items, for `close`."""
+        self._spares: dict[int, SpareLease] = {}
         self._layout = layout
         self._ttl = ttl
-        self._max_attempts = max_attempts
+        self.max_attempts = max_attempts
         self._keep_revisions = keep_revisions
         self._revision = self._compacted = 0
         self._spread = 1.0
@@ -178,15 +152,12 @@ class Consumer:
         """What a claim has read, if it has left nothing ready."""
 
     def __del__(self) -> None:
-        if (holder := self._holder) is None:
-            return
-        lease = holder.lease
-        lease.is_abandoned = True
-        if not (holder.outstanding or holder.is_retired or holder.has_copies or lease.lost.is_set()):
-            purpose = self._layout.prefix, self._ttl
-            loans.add_spare(
-                holder.spares, SpareLease(purpose, LeaseResult(lease.id, lease.ttl), lease.deadline)
-            )
+        for holder in self._holders:
+            lease = holder.lease
+            lease.is_abandoned = True
+            if holder.state is State.OPEN and not (holder.may_hold_items or lease.lost.is_set()):
+                purpose = self._layout.prefix, self._ttl
+                loans.add_spare(self._spares, SpareLease(purpose, lease.granted, lease.deadline))
 
     def rewind(self) -> None:
         """Make the next `get` read from the head of the queue."""
@@ -224,7 +195,9 @@ class Consumer:
                     continue
             if not demand.limit():  # a registration after the caller's `close` would stay
                 break
-            holder = yield from self._usable_holder(context)
+            holder = self._current_holder(context) or (yield from self._new_holder(context, demand))
+            if holder.state is State.REGISTERING:
+                yield from self._register(context, holder)
             if not (limit := demand.limit()):
                 break
             level = level_of(name_in(candidates[0].key))
@@ -262,15 +235,17 @@ class Consumer:
 
     def close(self, context: Context, *, has_failed: bool = False) -> Steps[None]:
         """Unless the consumer `has_failed`, the attempts of its items do not count."""
-        yield from _until(lambda: not self._registering)
-        holders = [*self._retired, *filter(None, [self._holder])]
-        self._holder, self._retired = None, []
-        holders = [holder for holder in holders if not holder.lease.is_inherited]
+        layout, holders, self._holders = self._layout, self._holders, []
+        holders = [one for one in holders if not one.lease.is_inherited and one.state is not State.REFUSED]
+        for holder in holders:
+            holder.note(Event.CLOSE)
         try:
-            yield from _until(lambda: not any(holder.claims for holder in holders))
             for holder in holders:
-                if not has_failed and (holder.outstanding or holder.is_retired or holder.has_copies):
-                    yield from queue_calls.release_all(context, self._layout, holder.name)
+                if holder.may_hold_items and not has_failed:
+                    own = layout.consumers + holder.name  # A second version of this key fences its claims.
+                    fence = steps.when(Version(own) == 1).then(Put(own, b"", lease=holder.lease.id))
+                    yield from steps.commit(context, fence)
+                    yield from queue_calls.release_all(context, layout, holder.name)
         finally:
             for holder in holders:
                 holder.lease.is_abandoned = True
@@ -347,51 +322,45 @@ class Consumer:
 
     # --- claiming ---------------------------------------------------------------------------------
 
-    def _usable_holder(self, context: Context) -> Steps[Holder]:
-        if (holder := self._current_holder(context)) is not None:
-            return holder
-        own = object()
-        try:
-            self._registering.append(own)
-            yield from _until(lambda: self._registering[0] is own)
-            return self._current_holder(context) or (yield from self._register(context))
-        finally:
-            with suppress(ValueError):
-                self._registering.remove(own)
-
-    def _register(self, context: Context) -> Steps[Holder]:
-        layout = self._layout
-        purpose = layout.prefix, self._ttl
-        if spare := (yield from loans.take_spare(context, purpose, 1 / RENEWALS_PER_TTL)):
-            lease = yield Keep(spare.granted, spare.deadline, has_standby=True)
-        else:
-            lease = yield from steps.kept_lease(context, self._ttl, has_standby=True)
-        holder = Holder(lease, context.receipts.spare_leases)
-        try:
-            if spare is None:
-                keys = [
-                    Put(layout.consumers + holder.name, b"", lease=lease),
-                    Put(layout.owners + holder.name, b""),
-                ]
-                yield from steps.once(context, layout.prefix, [], keys)
-            # Another thread or task may have registered one in the meantime.
-            chosen = self._current_holder(context) or holder
-            if chosen is holder and self._holder is not None:
-                self._retired = [*self._retired, self._holder][-RETIRED_MAX:]
-            self._holder = chosen
-            return chosen
-        finally:
-            if self._holder is not holder:
-                lease.is_abandoned = True
-
     def _current_holder(self, context: Context) -> Holder | None:
-        holder = self._holder
-        if holder is None or holder.is_retired:
-            return None
-        if holder.lease.is_abandoned or holder.lease.has_ended(context.clock()):
-            holder.forget(None, is_settled=False)
-            return None
+        for holder in self._holders[-1:]:
+            if holder.lease.is_abandoned or holder.lease.has_ended(context.clock()):
+                holder.note(Event.RETIRE)
+            if holder.state in (State.REGISTERING, *CLAIMING):
+                return holder
+        return None
+
+    def _new_holder(self, context: Context, demand: Demand) -> Steps[Holder]:
+        self._spares, purpose = context.receipts.spare_leases, (self._layout.prefix, self._ttl)
+        if spare := (yield from loans.take_spare(context, purpose, 1 / RENEWALS_PER_TTL)):
+            holder = Holder((yield Keep(spare.granted, spare.deadline, has_standby=True)))
+            holder.note(Event.REGISTER)
+        else:
+            holder = Holder((yield from steps.kept_lease(context, self._ttl, has_standby=True)))
+        # Another thread or task may have been faster, or the caller may have given up and closed the queue.
+        if (faster := self._current_holder(context)) or not demand.limit():
+            holder.note(Event.RETIRE)
+            return faster or holder
+        self._holders.append(holder)
+        del self._holders[:-HOLDERS_MAX]
         return holder
+
+    def _register(self, context: Context, holder: Holder) -> Steps[None]:
+        """Each `get` that finds the holder unregistered sends this, and the first copy takes effect."""
+        own, owner = self._layout.consumers + holder.name, self._layout.owners + holder.name
+        keys = steps.when(Version(own) == 0).then(Put(own, b"", lease=holder.lease.id), Put(owner, b""))
+        check = queue_calls.no_dead_letter_expires(self._layout)
+        try:
+            answer, _ = yield from steps.commit(context, keys.then(check).otherwise(check))
+            holder.note(Event.REGISTER)
+            if not steps.as_txn(answer.responses[-1]).succeeded:
+                yield from queue_calls.keep_dead_letters(context, self._layout)
+        except NotFoundError:
+            if holder.state is State.REGISTERING:  # else `close` has revoked the lease
+                raise
+        finally:
+            if holder.state is State.REGISTERING:
+                holder.note(Event.RETIRE)
 
     def _choose(self, context: Context, candidates: Sequence[KeyValue], limit: int) -> list[KeyValue]:
         """Pick at random one of the first batches of at most `limit` items. The result is empty if the first
@@ -436,7 +405,7 @@ class Consumer:
     def _claimed(self, context: Context, item: Item) -> Item:
         attempts, since = item.attempts + 1, context.wall_ns() // 1_000_000 / 1_000
         return replace(
-            item, attempts=attempts, is_last=attempts >= self._max_attempts, since=since, policy=self._policy
+            item, attempts=attempts, is_last=attempts >= self.max_attempts, since=since, policy=self._policy
         )
 
     def _substitutes(
@@ -457,10 +426,9 @@ class Consumer:
         keys = [mine + name_in(pair.key) for pair, _ in claims]
         is_fresh = context.clock() - self._read_at < FRESH_SECONDS
         is_known = False
-        holder.outstanding.add(mine)
-        holder.claims.add(mine)
+        holder.track(mine)
         try:
-            if holder is not self._holder:  # `close` has taken it, and waits only for earlier claims
+            if holder.state not in CLAIMING:
                 is_known = True
                 return []
             moves = [
@@ -469,11 +437,12 @@ class Consumer:
             ]
             moves = [steps.first_of(moves)] if limit == 1 else moves
             own, level = layout.consumers + holder.name, level_of(name_in(claims[0][0].key))
-            conditions = [CreateRevision(own) > 0, CreateRevision(layout.ready, layout.ready + level) == 0]
+            conditions = [Version(own) == 1, CreateRevision(layout.ready, layout.ready + level) == 0]
             reads_all = self._low == layout.ready and self._high_ns is None
             applied = yield from steps.once(context, layout.prefix, conditions, [*moves, self._head(limit)])
             if not applied.succeeded:  # `finally` retires a lease that has expired
-                is_known = (yield from steps.get(context, own)) is not None
+                registration = yield from steps.get(context, own)
+                is_known = registration is not None and registration.version == 1
                 self._low, self._candidates = layout.ready, ()
                 return []
             if applied.responses is None:
@@ -490,14 +459,13 @@ class Consumer:
             for key, (_, item) in compress(zip(keys, claims, strict=True), won):
                 pack = ActivePack(key) if item.items else None
                 deliveries += (Delivery(mine + name, one, pack) for name, one in unpacked(key, item))
-            holder.outstanding.update(delivery.key for delivery in deliveries)
+            holder.track(*(delivery.key for delivery in deliveries))
             is_known = True
         finally:
-            holder.claims.discard(mine)
             holder.forget(mine, is_settled=is_known)
         has_collided = is_fresh and not all(won[:limit])
         self._spread = min(self._spread * 2, SPREAD_MAX) if has_collided else max(self._spread * 0.8, 1.0)
-        return deliveries
+        return [] if holder.state in (State.CLOSED, State.RELEASING) else deliveries
 
     def _compact(self, context: Context) -> Steps[None]:
         """Compact old revisions. All consumers compute the same target revisions, so each is compacted

@@ -17,8 +17,8 @@ from etcray.client.workers.worker import AsyncWorker
 
 
 class Worker:
-    """Calls `function(message)` for each item of a queue, and stores what it returns as the item's result. An
-    exception is a failure, and the item is retried after a pause that doubles each time.
+    """Calls `function(message)` for each item of a queue, and stores what it returns as the item's result,
+    unless `store_results` is False. An exception is a failure, and the item is retried after a pause.
 
     The function may be plain or async, and runs in a thread of the worker. At most `concurrency` calls run at
     once, each for at most `time_limit` seconds. All workers of the queue together start at most `rate` items
@@ -34,9 +34,17 @@ class Worker:
         rate: int | None = None,
         per: float = 1.0,
         grace: float = 10.0,
+        store_results: bool = True,
     ) -> None:
         self._worker = AsyncWorker(
-            queue, function, concurrency=concurrency, time_limit=time_limit, rate=rate, per=per, grace=grace
+            queue,
+            function,
+            concurrency=concurrency,
+            time_limit=time_limit,
+            rate=rate,
+            per=per,
+            grace=grace,
+            store_results=store_results,
         )
         self._ended: Future[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None

@@ -15,6 +15,9 @@ from etcray.client.aio.loops import call_in
 from etcray.client.core.leases import logger
 from etcray.client.core.threads import start_thread
 from etcray.client.objects.errors import FencedError
+from etcray.client.objects.queue_states import (
+    Event,
+)
 
 
 class Outcome(NamedTuple):
@@ -80,13 +83,14 @@ class Call:
         self.began = time.monotonic()
         self.seconds = 0.0
         """How long an async function has run. If it blocks the event loop, no timer can stop it."""
-        self._is_in_thread = False
+        self.is_stopped = self._is_in_thread = False
         self.task = asyncio.create_task(self._run(function, thread))
 
     def stop(self) -> None:
         """Tell the function that its result will be refused."""
-        if not self.message._is_cancelled:
-            self.message._is_cancelled = True
+        if not self.is_stopped:
+            self.is_stopped = True
+            self.message.hold.note(Event.STOP)
             if not self._is_in_thread:
                 self.task.cancel()
 
@@ -110,7 +114,7 @@ class Call:
             # A lambda, or the wrapper of a decorator, may return the coroutine of an async function.
             if not inspect.iscoroutine(outcome.result):
                 return outcome
-            if self.message._is_cancelled:
+            if self.is_stopped:
                 outcome.result.close()
                 return Outcome()
             return Outcome(await self._timed(outcome.result))

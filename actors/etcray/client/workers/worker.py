@@ -9,6 +9,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final, Self, TypeVar
 
 from etcray.client.aio.caller import AsyncCaller
@@ -18,14 +19,25 @@ from etcray.client.aio.queue import AsyncQueue
 from etcray.client.core import expiry, steps
 from etcray.client.core.leases import logger
 from etcray.client.core.requests import Range
-from etcray.client.errors import AccessDeniedError, EtcrayError, InvalidRequestError
+from etcray.client.errors import AccessDeniedError, EtcrayError, ExhaustedError, InvalidRequestError
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.client import Client
 from etcray.client.generated.message import Message
 from etcray.client.generated.queue import Queue
 from etcray.client.objects import rate_limits
 from etcray.client.objects.errors import FencedError, RateLimitedError
-from etcray.client.objects.queue_items import FAILED_ACK, SECOND_NS, text_of
+from etcray.client.objects.queue_items import FAILED_ACK, new_item, text_of
+from etcray.client.objects.queue_settlement import (
+    Done,
+    Ending,
+    failure_of,
+)
+from etcray.client.objects.queue_states import (
+    ATTEMPTED,
+    FINISHED,
+    Event,
+    State,
+)
 from etcray.client.workers import calls
 from etcray.client.workers.calls import Call, Outcome, SlotThread
 from etcray.client.workers.signals import stopping_on_sigterm
@@ -34,9 +46,6 @@ T = TypeVar("T")
 AClient = TypeVar("AClient", AsyncClient, Client)
 
 CONCURRENCY_MAX: Final = 10_000
-RETRY_SECONDS_FIRST: Final = 1.0
-RETRY_SECONDS_MAX: Final = 60.0
-"""The pause before an item's next attempt doubles up to this, or stays at a longer `retry_delay`."""
 OUTAGE_PAUSE_SECONDS: Final = 1.0
 OUTAGE_REPORT_SECONDS: Final = 30.0
 CHECK_SECONDS: Final = 0.5
@@ -60,8 +69,8 @@ def _twin(kind: type[AClient], client: AsyncCaller | Caller) -> AClient:
 
 
 class AsyncWorker:
-    """Calls `function(message)` for each item of a queue, and stores what it returns as the item's result. An
-    exception is a failure, and the item is retried after a pause that doubles each time.
+    """Calls `function(message)` for each item of a queue, and stores what it returns as the item's result,
+    unless `store_results` is False. An exception is a failure, and the item is retried after a pause.
 
     A plain function runs in a thread, and an async one on the event loop. At most `concurrency` run at once,
     each for at most `time_limit` seconds. All workers of the queue together start at most `rate` items in any
@@ -77,6 +86,7 @@ class AsyncWorker:
         rate: int | None = None,
         per: float = 1.0,
         grace: float = 10.0,
+        store_results: bool = True,
     ) -> None:
         if not isinstance(queue, AsyncQueue | Queue):
             raise TypeError(f"queue must come from a client's queue(), not be a {type(queue).__name__}")
@@ -97,7 +107,7 @@ class AsyncWorker:
         if rate is None and per != 1.0:
             raise ValueError("per is the period of a rate: give rate= too")
         self._given, self._function, self._is_async = queue, function, calls.is_async(function)
-        self._concurrency, self._grace = concurrency, grace
+        self._concurrency, self._grace, self._store_results = concurrency, grace, store_results
         self._time_limit = expiry.ttl_ms(time_limit, "time_limit") / 1000 or None
         self._limit = None if rate is None else rate_limits.Limit(queue._layout.throttle, rate, per)
         self._work: asyncio.Task[None] | None = None
@@ -121,8 +131,10 @@ class AsyncWorker:
         if self._work is not None and self._work.done():
             self._work.result()
 
-    async def stop(self) -> None:
-        """Take no further item, and wait until the running ones are finished or released."""
+    async def stop(self, grace: float | None = None) -> None:
+        """Take no further item, and wait until the running ones are finished or released. A `grace` replaces
+        the worker's own."""
+        self._grace = self._grace if grace is None else grace
         if (work := self._work) is not None:
             self._stopping.set()
             await asyncio.shield(work)
@@ -141,6 +153,7 @@ class AsyncWorker:
         client, arguments = self._given._client, self._given._arguments
         self._clients = _twin(AsyncClient, client), _twin(Client, client)
         self._queue: AsyncQueue[Any] = AsyncQueue(self._clients[0], *arguments)
+        self._queue._layout.on_last_failure = self._given._layout.on_last_failure
         self._blocking_queue: Queue[Any] = Queue(self._clients[1], *arguments)
         self._stopping = asyncio.Event()
         self._running: dict[asyncio.Task[Any], Call] = {}
@@ -202,13 +215,15 @@ class AsyncWorker:
                 if self._stopping.is_set():
                     return  # `close` releases it
                 if self._is_async:
-                    call = Call(self._function, AsyncMessage(self._queue, message._delivery), None)
+                    call = Call(self._function, message, None)
                 else:
-                    call = Call(self._function, Message(self._blocking_queue, message._delivery), thread)
+                    blocking = Message(self._blocking_queue, message.hold.delivery)
+                    blocking.hold = message.hold
+                    call = Call(self._function, blocking, thread)
                 self._running[slot] = call
                 try:
                     await asyncio.wait([call.task], timeout=self._time_limit)
-                    earlier, settling = settling, self._end(message, call)
+                    earlier, settling = settling, self._end(call)
                     if not call.task.done() and not await self._outlast(call):
                         thread.close()
                         thread = SlotThread()
@@ -221,23 +236,19 @@ class AsyncWorker:
         finally:
             thread.close()
 
-    def _end(self, message: AsyncMessage[Any], call: Call) -> asyncio.Task[None]:
+    def _end(self, call: Call) -> asyncio.Task[None]:
         """Begin to settle the item, unless the function has done that, or the item was taken away."""
-        is_gone = call.message._is_cancelled
+        message, is_gone = call.message, call.is_stopped
         if not call.task.done() or call.seconds > (self._time_limit or math.inf):
             outcome = Outcome(error=TimeoutError(f"it ran for longer than {self._time_limit:g} s"))
             call.stop()
-        elif (
-            (outcome := call.outcome()).error is None
-            and call.message._was_tried
-            and not call.message._is_settled
-        ):
+        elif (outcome := call.outcome()).error is None and message.hold.state in ATTEMPTED:
             outcome = Outcome(error=RuntimeError(FAILED_ACK))
+        elif isinstance(outcome.result, GeneratorType | AsyncGeneratorType):
+            outcome = Outcome(error=TypeError("the function returned a generator, which does not run it"))
         if outcome.error is not None and not is_gone:
             calls.report(message.id, message.attempt, outcome.error)
-        task = asyncio.create_task(
-            self._settle(message, None if is_gone or call.message._is_settled else outcome)
-        )
+        task = asyncio.create_task(self._settle(message, outcome))
         self._settling.add(task)
         task.add_done_callback(self._settling.discard)
         return task
@@ -258,26 +269,25 @@ class AsyncWorker:
             )
         return False
 
-    async def _settle(self, message: AsyncMessage[Any], outcome: Outcome | None) -> None:
+    async def _settle(self, message: AsyncMessage[Any] | Message[Any], outcome: Outcome) -> None:
+        """A function of etcray's own may return an `Ending`."""
+        if message.hold.state in FINISHED:
+            return
+        end, (result, error) = partial(self._queue._end, message.hold), outcome
         try:
-            error = None if outcome is None else outcome.error
-            if outcome is not None and error is None:
+            if error is None:
                 try:
-                    await self._despite_outages(partial(message.ack, result=outcome.result))
-                except InvalidRequestError as refusal:  # such as a result that cannot be encoded
+                    if not isinstance(result, Ending):
+                        result = Done(new_item(result, self._queue._codec) if self._store_results else None)
+                    # Waiting for room for a result would stop the work that frees room.
+                    has_result = isinstance(result, Done) and result.result is not None
+                    await self._despite_outages(partial(end, result), needs_room=has_result)
+                except (InvalidRequestError, ExhaustedError) as refusal:
                     calls.report(message.id, message.attempt, error := refusal)
             if error is not None:
-                await self._despite_outages(
-                    partial(message.nack, text_of(error), self._pause(message.attempt))
-                )
+                await self._despite_outages(partial(end, failure_of(error)))
         except FencedError:
             logger.info("attempt %d of %s was cancelled or taken over", message.attempt, message.id)
-        message._forget()
-
-    def _pause(self, attempt: int) -> float:
-        first = self._queue._retry_delay_ns / SECOND_NS or RETRY_SECONDS_FIRST
-        longest = max(first, min(first * 2.0 ** min(attempt - 1, 32), RETRY_SECONDS_MAX))
-        return longest * self._queue._context.random.uniform(1.0, 1.25)
 
     # --- taking items -----------------------------------------------------------------------------
 
@@ -311,14 +321,16 @@ class AsyncWorker:
         await asyncio.sleep(seconds - TURN_SECONDS_MAX / 2)
         return None
 
-    async def _despite_outages(self, ask: Callable[[], Awaitable[T]]) -> T:
-        """Repeats for as long as the worker runs."""
+    async def _despite_outages(self, ask: Callable[[], Awaitable[T]], *, needs_room: bool = False) -> T:
+        """Repeats for as long as the worker runs, unless the request `needs_room` and the store has none."""
         while True:
             try:
                 return await ask()
             except (AccessDeniedError, InvalidRequestError, FencedError, RateLimitedError):
                 raise
             except EtcrayError as error:
+                if needs_room and isinstance(error, ExhaustedError) and "too many" not in error.message:
+                    raise
                 now = asyncio.get_running_loop().time()
                 if now >= self._reported_at + OUTAGE_REPORT_SECONDS:
                     self._reported_at = now
@@ -335,11 +347,13 @@ class AsyncWorker:
             older = [
                 call for call in self._running.values() if call.began < time.monotonic() - CHECK_SECONDS / 2
             ]
-            for some in steps.batches(older, lambda call: len(call.message._delivery.key)):
-                ranges = [Range(call.message._delivery.key, keys_only=True) for call in some]
+            for some in steps.batches(older, lambda call: len(call.message.hold.delivery.key)):
+                ranges = [Range(call.message.hold.delivery.key, keys_only=True) for call in some]
                 with suppress(EtcrayError):  # the slots report it
                     for call, found in zip(
                         some, await queue._run(steps.read(queue._context, *ranges)), strict=True
                     ):
-                        if not found.kvs and not call.message._was_tried and not call.task.done():
+                        hold = call.message.hold
+                        if not found.kvs and hold.state in (State.HELD, State.LENT) and not call.task.done():
+                            hold.note(Event.LOSE)
                             call.stop()

@@ -9,6 +9,7 @@ import threading
 import time
 import traceback
 from concurrent.futures import Future
+from contextlib import nullcontext
 from typing import Any, Final
 
 import ray
@@ -17,28 +18,33 @@ from ray import cloudpickle
 from etcray.client import AsyncQueue, AsyncWorker, Queue
 from etcray.client.core.leases import logger
 from etcray.client.core.threads import start_thread
+from etcray.client.objects.queue_settlement import Released
 from etcray.maps.errors import MapError
 from etcray.maps.identity import sources
 from etcray.maps.options import is_worker_class
-from etcray.maps.workers import actor, causes
+from etcray.maps.workers import actor, causes, printing
 
 RESTART_PAUSE_SECONDS: Final = 3.0
 """Slows down a failure that repeats, and lets the driver ask for its reason."""
 
 
-def packed(function: Any, queue: Queue[Any] | AsyncQueue[Any], options: dict[str, Any]) -> bytes:
-    """The actor's argument. It is unpickled in the actor's thread, where an error can be reported."""
-    parts = sources.manifest(), function, queue, options
+def packed(
+    function: Any, queue: Queue[Any] | AsyncQueue[Any], options: dict[str, Any], *, is_strict: bool
+) -> bytes:
+    """The actor's argument. It is unpickled in the actor's thread, where an error can be reported. If it
+    `is_strict`, the code is compared with the driver's before each item, and not only at the start."""
+    parts = sources.manifest(), function, queue, options, is_strict
     return bytes(cloudpickle.dumps(parts))  # type: ignore[no-untyped-call]
 
 
 class WorkerHost:
     """The first process waits for `begin`, so that no item can crash it before `loaded` has answered."""
 
-    def __init__(self, program: bytes, name: str) -> None:
+    def __init__(self, program: bytes, name: str, output_id: str | None) -> None:
+        self._output = printing.forwarded(output_id) if output_id else nullcontext()
         self._is_restarted = ray.get_runtime_context().was_current_actor_reconstructed
         self._loaded, self._begun, self._ended = threading.Event(), threading.Event(), threading.Event()
-        self._stopping: Future[None] = Future()
+        self._stopping: Future[float] = Future()
         self._failure: actor.Stopped | None = None
         if self._is_restarted:
             self._begun.set()
@@ -48,21 +54,21 @@ class WorkerHost:
         self._loaded.wait()
         return self._failure
 
-    def begin(self) -> None:
+    def begin(self) -> actor.Stopped | None:
+        """Repeat the call to learn of a failure."""
         self._begun.set()
-
-    def failure(self) -> actor.Stopped | None:
         return self._failure
 
-    def stop(self) -> None:
+    def stop(self, grace: float) -> None:
         if not self._stopping.done():  # Ray may repeat the call
-            self._stopping.set_result(None)
+            self._stopping.set_result(grace)
         self._begun.set()
         self._ended.wait()
 
     def _serve(self, program: bytes, name: str) -> None:
         try:  # The loop is not closed: that would wait for a function that ignores its cancellation.
-            asyncio.new_event_loop().run_until_complete(self._work(program))
+            with self._output:
+                asyncio.new_event_loop().run_until_complete(self._work(program))
         except BaseException as error:
             text = f"a worker of the queue {name!r} failed:\n{traceback.format_exc()}"
             self._failure = actor.Stopped(MapError(text), causes.pack(error))
@@ -76,9 +82,19 @@ class WorkerHost:
 
     async def _work(self, program: bytes) -> None:
         """A class is created on the worker's loop, so that it can keep a client that belongs to that loop."""
-        manifest, function, queue, options = cloudpickle.loads(program)
+        manifest, function, queue, options, is_strict = cloudpickle.loads(program)
         sources.verify(manifest)
-        worker = AsyncWorker(queue, function() if is_worker_class(function) else function, **options)
+        function = function() if is_worker_class(function) else function
+
+        def verified(message: Any) -> Any:
+            try:
+                sources.verify(manifest)
+            except MapError as error:  # The run is at fault, not the item.
+                self._failure = actor.Stopped(error)
+                return Released(RESTART_PAUSE_SECONDS)
+            return function(message)
+
+        worker = AsyncWorker(queue, verified if is_strict else function, **options)
         if not self._is_restarted and inspect.isawaitable(answer := queue.stats()):  # tests the access
             await answer
         self._loaded.set()
@@ -88,4 +104,6 @@ class WorkerHost:
             await asyncio.wait(
                 [running, asyncio.wrap_future(self._stopping)], return_when=asyncio.FIRST_COMPLETED
             )
-            await asyncio.gather(running, worker.stop())
+            await asyncio.gather(
+                running, worker.stop(self._stopping.result() if self._stopping.done() else None)
+            )

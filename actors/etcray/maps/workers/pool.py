@@ -74,6 +74,27 @@ def shared_actor(access: RayAccess, kind: type, *arguments: Any) -> Iterator[Any
             ray.kill(handle)
 
 
+def needed_by(options: Mapping[str, Any]) -> dict[str, float]:
+    standard = {
+        "CPU": options.get("num_cpus", 1),
+        "GPU": options.get("num_gpus"),
+        "memory": options.get("memory"),
+    }
+    amounts = {**standard, **(options.get("resources") or {})}
+    return {name: amount for name, amount in amounts.items() if amount}
+
+
+def capacity(access: RayAccess, needed: Mapping[str, float]) -> tuple[int, int]:
+    """The cluster's CPUs, and how many workers with these resources its nodes can hold."""
+    with access.calls() as ray:
+        nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
+    cpus = max(1, int(sum(node.get("CPU", 0) for node in nodes)))
+    if not needed:
+        return cpus, cpus
+    fitting = sum(int(min(node.get(name, 0) / needed[name] for name in needed) + 1e-9) for node in nodes)
+    return cpus, fitting if "CPU" in needed or "GPU" in needed else min(fitting, cpus)
+
+
 class Pool:
     """The Ray tasks or actors of one run.
 
@@ -112,13 +133,7 @@ class Pool:
         self._start_failures = 0
         self._size, self._sized_at, self._shown_at = 1, -math.inf, 0.0
         self._has_warned = False
-        standard = {
-            "CPU": options.get("num_cpus", 1),
-            "GPU": options.get("num_gpus"),
-            "memory": options.get("memory"),
-        }
-        amounts = {**standard, **(options.get("resources") or {})}
-        self._needed = {name: amount for name, amount in amounts.items() if amount}
+        self._needed = needed_by(options)
         """The resources of one worker."""
         self._lock = threading.RLock()
         """Another thread's pool holds it while it ends actors of this one."""
@@ -167,25 +182,14 @@ class Pool:
     @property
     def _workers(self) -> int:
         if time.monotonic() - self._sized_at > RESIZE_SECONDS:
-            with self._access.calls() as ray:
-                nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
-            cpus = max(1, int(sum(node.get("CPU", 0) for node in nodes)))
-            fitting = self._fitting(nodes, cpus)
+            cpus, fitting = capacity(self._access, self._needed)
+            if not fitting and not self._has_warned:
+                self._has_warned = True
+                warn(f"{self._label}: no Ray node has the resources {self._needed}; waiting until one joins")
             self._size = self._most or (max(1, fitting) if self._has_actors else TASKS_PER_CPU * cpus)
             self._sized_at = time.monotonic()
         with self._lock:
             return min([self._size, *self._limits.values()])
-
-    def _fitting(self, nodes: list[dict[str, float]], cpus: int) -> int:
-        """Return how many workers the nodes can hold, and warn if that is none."""
-        needed = self._needed
-        if not needed:
-            return cpus
-        fitting = sum(int(min(node.get(name, 0) / needed[name] for name in needed) + 1e-9) for node in nodes)
-        if not fitting and not self._has_warned:
-            self._has_warned = True
-            warn(f"{self._label}: no Ray node has the resources {needed}; waiting until one joins")
-        return fitting if "CPU" in needed or "GPU" in needed else min(fitting, cpus)
 
     def has_room(self, backlog: int) -> bool:
         """Whether a task can be submitted now. Starts actors for the `backlog` tasks that wait."""

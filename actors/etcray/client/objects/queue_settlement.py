@@ -1,0 +1,68 @@
+# etcray: pure
+"""What becomes of an item when its attempt ends, for `with message:`, workers and Serve alike."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from etcray.client.core.requests import Put
+from etcray.client.objects.queue_items import SECOND_NS, Item, Layout, delay_ns, text_of, traceback_of
+
+RETRY_DELAY: Final = 1.0
+RETRY_SECONDS_MAX: Final = 60
+"""The pause before an item's next attempt doubles up to this, or stays at a longer `retry_delay`."""
+JITTER_SHARE: Final = 0.25
+
+
+class Done(NamedTuple):
+    result: Item | None = None
+
+
+class Failed(NamedTuple):
+    error: str
+    traceback: str = ""
+    delay: float | None = None
+    """None is the item's own backoff."""
+    is_final: bool = False
+
+
+class Released(NamedTuple):
+    delay: float = 0
+
+
+class Interrupted(NamedTuple):
+    """A release that the item counts. After `times_max` of them it is the `failure` instead."""
+
+    failure: Failed
+    times_max: float
+    delay: float = 0
+
+
+Ending = Done | Failed | Released | Interrupted
+
+
+def failure_of(error: BaseException) -> Failed:
+    return Failed(text_of(error), traceback_of(error))
+
+
+def settlement(layout: Layout, name: bytes, item: Item, end: Ending, now_ns: int, draw: float) -> list[Put]:
+    """What takes the place of an active item's key. `draw` is a random number from 0 to 1."""
+    if isinstance(end, Done):
+        return layout.after_success(name, item, end.result)
+    if isinstance(end, Interrupted):
+        if item.interruptions >= end.times_max:
+            return settlement(layout, name, item, end.failure, now_ns, draw)
+        item = replace(item, interruptions=item.interruptions + 1)
+    if end.delay is None:
+        first = item.policy.retry_delay_ns
+        doubled = min(first * 2 ** min(item.attempts - 1, 64), RETRY_SECONDS_MAX * SECOND_NS)
+        wait_ns = int(max(first, doubled) * (1 + JITTER_SHARE * draw))
+    else:
+        wait_ns = delay_ns(end.delay)
+    due_ns = now_ns + wait_ns if wait_ns else None
+    if not isinstance(end, Failed):
+        return layout.after_release(name, item, due_ns)
+    item = replace(item, is_last=item.is_last or end.is_final)
+    return layout.after_failure(name, item, end.error, due_ns, end.traceback)
