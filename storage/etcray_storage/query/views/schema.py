@@ -300,12 +300,7 @@ def statements(
         )
     wanted = set(names).union(*(_NEEDS.get(name, ()) for name in names))
     chosen = [statement for name, statement in made.items() if name in wanted]
-    if "locks" in names or "attempts" in names:
-        chosen += prefix_macros.statements(prefix_gaps or of_all_keys(gaps), ancestors, readable)
-    if "locks" in names:
-        chosen += lock_view.statements(_LIFETIMES.format(rows=lock_view.ROWS_BELOW), _USER)
-    if "attempts" in names:
-        chosen.append(attempt_view.statement([ALL_QUEUES] if queue_keys is None else queue_keys, _IS_ON_TIME))
+    chosen += _of_recipes(names, prefix_gaps or of_all_keys(gaps), ancestors, readable, queue_keys)
     if any("store.value_json" in statement for statement in chosen):
         decoded = "decoded" if exported else "decode_kubernetes(value, main)"
         chosen.insert(0, _json_macro("value_json", "value, main, decoded", decoded))
@@ -321,6 +316,22 @@ def statements(
         f"CREATE VIEW store.rows AS FROM store.all_rows WHERE {shown}",
     ]
     return [*views, _dated(timeline.suspects), *(checks if needs_checks else ()), *chosen]
+
+
+def _of_recipes(
+    names: Set[str],
+    gaps: PrefixGaps,
+    ancestors: Sequence[Ancestor],
+    readable: Sequence[tuple[bytes, bytes]] | None,
+    queue_keys: Sequence[tuple[bytes, bytes]] | None,
+) -> list[str]:
+    """The views that interpret the keys of clients' protocols."""
+    views = []
+    if "locks" in names:
+        views += lock_view.statements(_LIFETIMES.format(rows=lock_view.ROWS_BELOW), _USER)
+    if "attempts" in names:
+        views.append(attempt_view.statement([ALL_QUEUES] if queue_keys is None else queue_keys, _IS_ON_TIME))
+    return [*prefix_macros.statements(gaps, ancestors, readable), *views] if views else []
 
 
 def refusal_in(message: str) -> str:
