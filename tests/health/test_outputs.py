@@ -24,6 +24,7 @@ from etcray.cli.main import app
 from etcray.client import Client
 from etcray.config.option_table import OPTIONS
 from etcray.gateway.metrics.of_gateway import add_conditions
+from etcray.gateway.metrics.of_queues import QueueCounts, add_queues
 from etcray.gateway.metrics.text import Page
 from etcray.health import kinds
 from etcray.protocol.status import encode_status
@@ -229,6 +230,26 @@ def test_the_alert_rules_fire_for_each_condition_that_needs_a_person(tmp_path):
         case(up, "0x9", EtcrayUnreachable=[{"cluster": "c"}], EtcrayCritical=[]),
         case([], "", EtcrayUnreachable=[{"job": "etcray-conditions"}]),
     ]
+    queues = [
+        QueueCounts(name, {"ready": 0, "delayed": 0, "active": 0, "dead": 0, state: 1}, False, 0, consumers)
+        for state in ("ready", "delayed", "active", "dead")
+        for name, consumers in ((state, 0), (f"served {state}", 1))
+    ]
+    for has_more in (False, True):
+        page = Page()
+        add_queues(page, queues, has_more)
+        samples = re.findall(r"(?m)^(etcray_.*) (\d+)$", page.encode().decode())
+        of_queues = case(
+            [],
+            "",
+            EtcrayDeadLetters=[{"queue": "dead"}, {"queue": "served dead"}],
+            EtcrayBacklogWithoutConsumers=[{"queue": "ready"}, {"queue": "active"}],
+            EtcrayQueuesUnwatched=[{}] * has_more,
+        )
+        cases.append(of_queues | {"input_series": [{"series": s, "values": f"{n}x9"} for s, n in samples]})
+    cases.append(
+        case(['up{job="etcray-queues",cluster="c"}'], "0x9", EtcrayQueuesUnwatched=[{"cluster": "c"}])
+    )
     (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": cases}))
     command = ["promtool", "test", "rules", "test.yml"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)

@@ -16,6 +16,7 @@ from etcray.gateway.json.routes import ROUTES
 from etcray.gateway.metrics.of_gateway import add_conditions, add_gateway
 from etcray.gateway.metrics.of_history import add_history
 from etcray.gateway.metrics.of_member import add_member
+from etcray.gateway.metrics.of_queues import QueueCounts, add_queues
 from etcray.gateway.metrics.text import Page
 from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.server import GatewayServer
@@ -42,8 +43,8 @@ DESCRIPTIONS = {
     "/version": "The etcd version whose API is served.",
     "/metrics": "[Prometheus metrics](metrics.md) of this gateway and of the member behind this port.",
     "/metrics/": "Append `members/ID`, `gateway` or `history` for the metrics of one actor. Append "
-    "`conditions` or `conditions/json` for the cluster's [conditions](conditions.md). "
-    "`/metrics/targets` lists all these pages, for [Prometheus service "
+    "`conditions` or `conditions/json` for the cluster's [conditions](conditions.md), and `queues` for those "
+    "of work queues. `/metrics/targets` lists all these pages, for [Prometheus service "
     "discovery](../monitoring.md#prometheus).",
     "/sql": "[Run a SQL query](../http-api.md#sql-queries).",
     "/tree": "List the children of `prefix`, each with the number and size of the keys that the user may "
@@ -155,6 +156,9 @@ def metrics_page():
         "## History",
         "At `/metrics/history`.",
         _metrics(add_history, history),
+        "## Queues",
+        "At `/metrics/queues`, and the first gateway's `/metrics`. See [Queues](../monitoring.md#queues).",
+        _metrics(add_queues, [QueueCounts("x", {"ready": 1}, False, 1.0, 1)], False),
         "## Conditions",
         "At `/metrics/conditions` and `/metrics`.",
         _metrics(add_conditions, [msgspec.structs.replace(kinds.NO_SPACE.found(), since_ms=1)]),

@@ -112,7 +112,7 @@ def test_a_gateway_counts_calls_by_how_they_end(cluster: ServedCluster) -> None:
 def test_a_port_shows_its_member_and_its_gateway(cluster: ServedCluster) -> None:
     own, member = page(cluster), page(cluster, f"/metrics/members/{cluster.leader().spec.id:x}")
     others = {name for path in ("gateway", "conditions") for name in page(cluster, f"/metrics/{path}")}
-    assert own.keys() == member.keys() | others
+    assert own.keys() == member.keys() | others | page(cluster, "/metrics/queues").keys()
     assert own["etcd_server_id"].value(server_id=f"{cluster.leader().spec.id:x}") == 1
     with Client(cluster.address) as client:
         urls = {member.id: member.client_urls[0] for member in client.members()}
@@ -127,7 +127,7 @@ def test_an_unreachable_actor_has_no_page(cluster: ServedCluster) -> None:
     assert cluster.get("/metrics/members/nobody")[0] == 404
     assert cluster.get("/metrics/history")[0] == 404, "this cluster has none"
     assert cluster.get("/metrics/other")[0] == cluster.get("/metrics/targets/other")[0] == 404
-    assert len(json.loads(cluster.get("/metrics/targets")[1])) == 5, "it is a member all the same"
+    assert len(json.loads(cluster.get("/metrics/targets")[1])) == 6, "it is a member all the same"
     cluster.stop_all()
     assert cluster.get("/metrics")[0] == cluster.get("/metrics/targets")[0] == 503
     assert cluster.get("/metrics/gateway")[0] == 200
@@ -144,6 +144,7 @@ def test_targets_are_the_same_at_each_gateway_and_name_everybody_once() -> None:
         (["h2:2"], "/metrics/gateway", "h2:2"),
         (["h3:3"], "/metrics/gateway", "h3:3"),
         (["h1:1"], "/metrics/history", "history"),
+        (["h1:1"], "/metrics/queues", "queues"),
         *(([at], "/metrics/conditions", f"conditions@{at}") for at in ("h1:1", "h2:2", "h3:3")),
     ]
 

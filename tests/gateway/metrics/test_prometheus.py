@@ -78,7 +78,9 @@ def test_each_fault_raises_its_alerts_and_no_others(tmp_path: Path) -> None:
     ):
         leader = cluster.leader().spec.id
         slow, full = cluster.followers()
-        everybody = dict.fromkeys(["m1", "m2", "m3", cluster.address, f"conditions@{cluster.address}"], "1")
+        everybody = dict.fromkeys(
+            ["m1", "m2", "m3", "queues", cluster.address, f"conditions@{cluster.address}"], "1"
+        )
         wait_for(lambda: prometheus.up() == everybody or None, "all targets")
         for panel in DASHBOARD:
             wait_for(lambda panel=panel: prometheus.query(panel % OF_CLUSTER) or None, panel)
@@ -116,5 +118,5 @@ def test_gateways_that_speak_tls_are_scraped_with_a_certificate(tmp_path: Path) 
         ServedCluster(tmp_path / "cluster", 1, tls) as cluster,
         Prometheus(tmp_path / "prometheus", cluster.address, tmp_path / "certificates") as prometheus,
     ):
-        everybody = dict.fromkeys(["m1", cluster.address, f"conditions@{cluster.address}"], "1")
+        everybody = dict.fromkeys(["m1", "queues", cluster.address, f"conditions@{cluster.address}"], "1")
         wait_for(lambda: prometheus.up() == everybody or None, "all targets")

@@ -12,17 +12,18 @@ In etcd each port is a process, so `up` tells whether a member is alive. Here ga
     /metrics/gateway          this gateway
     /metrics/history          the history
     /metrics/conditions       the cluster's conditions, also at /metrics; with /json, for `etcray status`
+    /metrics/queues           the work queues; also at /metrics of the first gateway, so only once
     /metrics/targets          all of these, for Prometheus' HTTP service discovery
 
 `pages` has these routes, and `targets` the list. Every gateway returns the same list, so Prometheus may be
-given several. The label `role` lets rules count members and gateways separately. The history and the
-conditions are separate jobs, because etcd's rules do not apply to them.
+given several. The label `role` lets rules count members and gateways separately. The history, the queues
+and the conditions are separate jobs, because etcd's rules do not apply to them.
 
 Design
 ------
 Members and gateways count in plain integers. A member copies them into its `MemberStatus` on request, which
-takes about 0.1 ms; the text is rendered here. `of_member`, `of_gateway` and `of_history` define the metrics,
-and `text` the format.
+takes about 0.1 ms; the text is rendered here. `of_member`, `of_gateway`, `of_history` and `of_queues` define
+the metrics, and `text` the format.
 
 etcd's rules compare the database size with the quota, to warn before puts are rejected. Here a full disk may
 reject them earlier, and space that compaction can free does not count. So the reported quota is the database

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 from etcray.gateway.api.sql import HistoryUnreachableError, SqlApi
@@ -14,6 +15,7 @@ from etcray.gateway.http.messages import HttpRequest, HttpResponse, json_respons
 from etcray.gateway.metrics.of_gateway import add_conditions, add_gateway
 from etcray.gateway.metrics.of_history import add_history
 from etcray.gateway.metrics.of_member import add_member
+from etcray.gateway.metrics.of_queues import QueueReader, add_queues
 from etcray.gateway.metrics.targets import list_targets
 from etcray.gateway.metrics.text import CONTENT_TYPE, Page
 from etcray.gateway.services.context import ServiceContext
@@ -59,6 +61,7 @@ class MetricsPages:
         self._tallies = tallies
         self._traffic = traffic
         self._counters = counters
+        self._queues = QueueReader(context)
 
     async def handle(self, request: HttpRequest, member: MemberId = NOBODY) -> HttpResponse:
         """Serve a metrics page. `member` is set if the request came to that member's port."""
@@ -72,6 +75,11 @@ class MetricsPages:
                     _add_status(page, answer[0])
                     self._add_gateway(page)
                     add_conditions(page, conditions)
+                    if member == NOBODY and self._context.place == 0:
+                        with suppress(AwayError):
+                            await self._add_queues(page, request)
+                case "queues", "":
+                    await self._add_queues(page, request)
                 case "conditions", "":
                     add_conditions(page, await self.conditions())
                 case "conditions", "json":
@@ -99,6 +107,12 @@ class MetricsPages:
         if status is None:
             raise AwayError(f"member {which} does not answer")
         _add_status(page, status)
+
+    async def _add_queues(self, page: Page, request: HttpRequest) -> None:
+        try:
+            add_queues(page, *await self._queues.read(request))
+        except (EtcdError, TimeoutError) as error:
+            raise AwayError(f"the queues cannot be read: {str(error) or 'no answer in time'}") from error
 
     async def _add_history(self, page: Page) -> None:
         channel = self._sql.channel

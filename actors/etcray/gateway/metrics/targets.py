@@ -10,6 +10,7 @@ from etcray_storage.machine.members import ListedMember
 from etcray_storage.protocol.types import MemberId
 
 HISTORY_JOB: Final = "etcray-history"
+QUEUES_JOB: Final = "etcray-queues"
 CONDITIONS_JOB: Final = "etcray-conditions"
 CONDITIONS_TARGETS_MAX: Final = 3
 """Several gateways are asked, since one may be down. Each scrape is a call to the supervisor."""
@@ -44,6 +45,8 @@ def list_targets(
     targets += [_target(cluster, "gateway", address, "gateway", address) for address in addresses]
     if has_history and addresses:
         targets.append(_target(cluster, "history", addresses[0], "history", "history", job=HISTORY_JOB))
+    if addresses:  # only one, so that a sum counts each queue once
+        targets.append(_target(cluster, "queues", addresses[0], "queues", "queues", job=QUEUES_JOB))
     targets += [
         _target(cluster, "conditions", address, "conditions", f"conditions@{address}", job=CONDITIONS_JOB)
         for address in addresses[:CONDITIONS_TARGETS_MAX]
