@@ -46,6 +46,7 @@ from etcray.client.objects.queue_items import (
     record_in,
     replacing,
     stamp,
+    unpacked,
 )
 from etcray.client.results import KeyValue
 from etcray.client.values import prefix_end
@@ -202,6 +203,14 @@ def _status_of(layout: Layout, codec: codecs.Codec | None, item_id: str, found: 
 def status(context: Context, layout: Layout, codec: codecs.Codec | None, item_id: str) -> Steps[ItemStatus]:
     """Without a codec, the result is an `Item`."""
     return _status_of(layout, codec, item_id, (yield from _settled_find(context, layout, item_id)))
+
+
+def inspect(context: Context, layout: Layout, item_id: str) -> Steps[tuple[ItemStatus, Item | None]]:
+    """The status as without a codec, and the item while the queue holds it."""
+    found = yield from _settled_find(context, layout, item_id)
+    item = None if found.pair is None else item_in(found.pair)
+    held = dict(unpacked(found.pair.key, item)) if found.pair and item else {}
+    return _status_of(layout, None, item_id, found), held.get(found.name)
 
 
 def result(
