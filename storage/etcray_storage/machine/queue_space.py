@@ -34,7 +34,7 @@ from etcray_storage.machine.quotas import Quotas
 from etcray_storage.machine.version import Version
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.freeable import FIELD_BYTES
-from etcray_storage.mvcc.memory.queue_use import ITEM_WEIGHT, queue_of, weight
+from etcray_storage.mvcc.memory.queue_use import ITEM_WEIGHT, PACKS, queue_of, weight
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.rpc_pb2 import TxnRequest
 from etcray_storage.protocol import versions
@@ -64,7 +64,6 @@ Writes = dict[bytes, int | None]
 """The size of each new value, by key; None for a deletion."""
 
 _DEAD: Final = b"dead/"
-_PACKS: Final = b"packs/"
 _ITEM_FOLDERS: Final = frozenset((b"ready/", b"scheduled/", b"active/", _DEAD))
 _CONSUMER_FOLDERS: Final = frozenset((b"consumers/", b"owners/", b"throttle/", RECEIPTS))
 _OTHERS: Final = b""
@@ -93,7 +92,7 @@ class _Effect:
 
     def count(self, key: bytes, folder: bytes, before: int, after: int) -> None:
         self.growth += weight(key, after) - weight(key, before)
-        if bool(before) == bool(after) or folder == _PACKS:
+        if bool(before) == bool(after) or folder == PACKS:
             return
         if folder not in _ITEM_FOLDERS:
             self.added += bool(after)

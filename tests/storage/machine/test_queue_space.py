@@ -131,11 +131,13 @@ def test_a_full_queue_is_named_and_locks_out_nobody_else() -> None:
     assert store.produce(A) == 0
 
 
-def test_each_item_of_a_pack_counts() -> None:
+@pytest.mark.parametrize("queue", [A, b"/etcray/queues/packs/"])
+def test_each_item_of_a_pack_counts_once(queue: bytes) -> None:
     store = Store()
     for number in range(3):
-        store.put(A + b"ready/%d+100" % number, b"[]")
-    assert store.produce(A, 1) == NO_ROOM
+        store.put(queue + b"packs/%d+100" % number)
+        store.put(queue + b"ready/%d+100" % number, b"[]")
+    assert store.produce(queue, 1) == NO_ROOM
 
 
 @pytest.mark.parametrize("is_alarmed", [False, True])

@@ -17,6 +17,8 @@ from etcray_storage.protocol.own_keys import QUEUES, count_in
 ITEM_WEIGHT: Final = 512
 """About what a key with a deadline takes in memory. Each item of a pack counts too, because it may get a key
 of its own."""
+PACKS: Final = b"packs/"
+"""A queue's folder of empty keys that are named like its packs, and hold no items."""
 
 
 def queue_of(key: bytes) -> bytes:
@@ -28,7 +30,9 @@ def weight(key: bytes, pair_bytes: i64) -> i64:
     """It is 0 for a key that does not exist."""
     if not pair_bytes:
         return 0
-    items: i64 = 1 if b"/packs/" in key else count_in(key)
+    items: i64 = count_in(key)
+    if items > 1 and key[len(queue_of(key)) :].startswith(PACKS):
+        items = 1
     return pair_bytes + ITEM_WEIGHT * items
 
 
