@@ -165,7 +165,7 @@ class QueueSpace:
             if pair and value_bytes is not None:
                 after = before + value_bytes - pairs.value_size(pair)
             growths[key] = after - before
-            folder = _PACKS if key in due_records else folder  # both only say where an item is
+            folder = PACKS if key in due_records else folder  # both only say where an item is
             whole.count(key, folder, before, after)
             effects.setdefault(queue, _Effect()).count(key, folder, before, after)
         others = effects.pop(_OTHERS, None)
