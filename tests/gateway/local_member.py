@@ -92,7 +92,8 @@ class LocalMember:
     """Leads its cluster of one in term 7. Set `silent` and it answers nothing, `leaderless` and it
     knows no leader, `busy` and it takes nothing, `saving` and it has no time for another snapshot."""
 
-    def __init__(self) -> None:
+    def __init__(self, began_ms: int = 0) -> None:
+        self._began_ms = began_ms
         self._tables = RowsInMemory()
         self.machine = StateMachine(
             self._tables, [ListedMember(MEMBER_ID, "solo", ("http://127.0.0.1:2380",), ())]
@@ -125,7 +126,7 @@ class LocalMember:
 
     def apply(self, batch: bytes, kind: EntryKind = EntryKind.COMMANDS) -> commands.BatchAnswer:
         index = Index(self.machine.applied_index + 1)
-        payload = commands.encode_payload(commands.Payload(index, [batch]))
+        payload = commands.encode_payload(commands.Payload(self._began_ms + index, [batch]))
         (answer,) = self.machine.apply(Entry(index, self.term, kind, payload))
         self.events.append(self.machine.changes, self.machine.revision, self.machine.compact_revision)
         flush = self.machine.take_flush()

@@ -1,24 +1,38 @@
-"""A queue with ids, priorities, cancellations and kills under seeded interleavings. Some of its consumers
-run the protocols of the released version."""
+"""A queue with ids, priorities, cancellations, kills, a small quota and restores under seeded interleavings.
+Some of its consumers run the protocols of the released version."""
 
 from __future__ import annotations
 
 import importlib
+import json
 import re
 import subprocess
 import sys
 from collections import Counter
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
-from etcray.client import FencedError, Put
+from etcray.client import CreateRevision, ExhaustedError, FencedError, NotAnsweredError, NotFoundError, Put
+from etcray.client.core import steps
 from etcray.client.core.steps import Pause
 from etcray.client.objects import queue_batches, queue_calls, queue_consumer, queue_items, queue_status
 from etcray.client.objects.queue_batches import Write
-from etcray.client.objects.queue_items import Layout, encode_item, name_in, named, new_item, stamp
+from etcray.client.objects.queue_items import (
+    CONSUMER_GONE,
+    Layout,
+    all_named,
+    id_of,
+    name_in,
+    new_item,
+    stamp,
+)
+from etcray.client.objects.queue_settlement import Done, Failed, Released, settlement
+from tests.client.objects.attempts import attempts_of
 from tests.client.objects.interleaving import World
+from tests.client.objects.restoring import RestoringWorld
 from tests.suites import seeds
 from tests.upgrade.releases import RELEASED
 
@@ -26,6 +40,8 @@ pytestmark = pytest.mark.slow
 
 TTL, ATTEMPTS, COUNT = 3_600, 2, 24
 MODULES = ("queue_items", "queue_calls", "queue_consumer")
+PREFIX, POLICY = b"/etcray/queues/q/", queue_items.policy_of(3_600, 0.02)
+QUOTA, PADDING = 40_000, "x" * 2_000
 FINAL = ("done", "failed", "cancelled")
 
 
@@ -49,107 +65,220 @@ def released(tmp_path_factory):
 
 
 class Scenario:
-    def __init__(self, kv, seed):
-        self.world, self.layout = World(kv, seed, faults=0.1), Layout(b"/q/")
+    """Items are put in threes. Each settlement also writes a line below /log/. That is the simulation's
+    record, and a restore takes it back together with the queue."""
+
+    def __init__(self, world, restores=0):
+        self.world, self.layout, self.restores_left = world, Layout(PREFIX), restores
         self.ids, self.answers = {}, {}
         """By each item's number: its id, and the first final state that anybody was told."""
+        self.epoch = self.refusals = 0
+        """The epoch grows with each restore, which voids what was said before."""
+        self.versions = set()
 
-    def told(self, number, state):
-        if state in FINAL or number in self.answers:
+    @property
+    def is_over(self):
+        return len(self.answers) == COUNT and not self.restores_left
+
+    def told(self, epoch, number, state):
+        if epoch == self.epoch and (state in FINAL or number in self.answers):
             assert self.answers.setdefault(number, state) == state
 
     def produce(self, context):
-        """Two producers submit the same ids."""
-        layout = self.layout
-        for first in range(0, COUNT, 3):
-            writes = []
-            for number in range(first, first + 3):
-                plain = stamp(context.wall_ns() + number) + b"-%x" % context.random.getrandbits(40)
-                name = named(plain, f"task/{number}", context.random.choice([0, 0, 3, 9]))
-                due = context.random.choice([None, None, context.wall_ns() + 10**8])
-                put = Put(layout.waiting_key(name, due), encode_item(new_item(number, "json")))
-                writes.append(Write([put, *layout.unfinished(name)], layout.record_key(name)))
-            if not (yield from queue_batches.put_all(context, layout, writes)):
-                for write in writes:
-                    yield from queue_calls.put_one(context, layout, write.guard, write.operations)
-            self.ids.update({number: f"task/{number}" for number in range(first, first + 3)})
+        """Two producers submit the same items."""
+        while not self.is_over:
+            first, epoch = next((one for one in range(0, COUNT, 3) if one not in self.ids), None), self.epoch
+            yield Pause(0.1 if first is None else 0.0)
+            if first is None:
+                continue
+            try:
+                ids = yield from self.submit(context, first)
+            except NotAnsweredError:  # as after a refusal that follows a lost copy
+                continue
+            except ExhaustedError:
+                self.refusals += 1
+                if (yield from queue_calls.join(context, self.layout, 0.1)):  # only records are left
+                    self.world.set_quota(self.world.quota + QUOTA // 10)
+                continue
+            if epoch == self.epoch:
+                self.ids.update(enumerate(ids, first))
+
+    def submit(self, context, first):
+        """Even threes rely on their ids. Odd ones have a guard of their own, so they can be cancelled."""
+        layout, numbers, rng = self.layout, range(first, first + 3), context.random
+        ids = None if first % 4 == 3 else [f"task/{number}" for number in numbers]
+        suffix = b"-%x" % rng.getrandbits(40)
+        now, priority = context.wall_ns(), rng.choice([0, 0, 0, 3, 9])
+        names = all_named([stamp(now + number) + suffix for number in numbers], ids, priority)
+        items = [(name, new_item([at, PADDING], "json")) for at, name in enumerate(names, first)]
+        due = rng.choice([None, None, now + 10**8])
+        if first % 2:
+            guard = b"/put/%d" % first
+            puts = [put for entry in queue_calls.puts_of(layout, items, due) for put in entry]
+            puts.append(Put(guard, json.dumps([id_of(name) for name in names])))
+            yield from steps.once(context, PREFIX, [CreateRevision(guard) == 0], puts)
+            stored = yield from steps.get(context, guard)
+            return json.loads(stored.value) if stored else []
+        writes = [Write(layout.put_item(*one, due), layout.record_key(one[0])) for one in items]
+        if rng.random() < 0.5 or not (yield from queue_batches.put_all(context, layout, writes)):
+            yield from queue_calls.put(context, layout, items, due)
+        return ids
 
     def consume(self, context, items, calls, consumers):
-        layout = items.Layout(b"/q/")
-        consumer = consumers.Consumer(layout, TTL, ATTEMPTS, None)
-        while len(self.answers) < COUNT:
-            holder, deliveries = yield from consumer.get(context, context.random.randint(1, 3), 0.3)
+        layout, is_new = items.Layout(PREFIX), items is queue_items
+        consumer = consumers.Consumer(layout, TTL, ATTEMPTS, None, *[POLICY] * is_new)
+
+        def settle(holder, deliveries, outcome, writes):
             for one in deliveries:
-                fate, number, name = context.random.random(), int(bytes(one.item.value)), name_in(one.key)
+                line = [holder.name.decode(), id_of(name_in(one.key)), one.item.attempts, outcome]
+                writes.append(Put(b"/log/" + one.key, json.dumps(line)))
+            with suppress(FencedError):
+                yield from calls.settle(context, layout, deliveries, writes, [])
+                self.versions.add("new" if is_new else "released")
+            for one in deliveries:
+                holder.forget(one.key, is_settled=True)
+
+        def ending(one, outcome):
+            name, delay = name_in(one.key), context.random.choice([0, 0.05])
+            result = new_item(json.loads(bytes(one.item.value))[0], "json")
+            if is_new:
+                end = {"done": Done(result), "failed": Failed("no"), "released": Released(delay)}[outcome]
+                return settlement(layout, name, one.item, end, context.wall_ns(), 0.5)
+            due = context.wall_ns() + int(delay * 1e9) if delay else None
+            if outcome == "failed":
+                return layout.after_failure(name, one.item, "no", due)
+            if outcome == "released":
+                return layout.after_release(name, one.item, due)
+            return layout.after_success(name, one.item, result)
+
+        while not self.is_over:
+            epoch = self.epoch
+            try:
+                holder, deliveries = yield from consumer.get(context, context.random.randint(1, 3), 0.3)
+            except (NotFoundError, NotAnsweredError):  # a restore has taken the lease of its registration
+                assert epoch != self.epoch
+                continue
+            if is_new and len(deliveries) > 1 and context.random.random() < 0.5:
+                records = layout.after_successes((name_in(one.key), one.item) for one in deliveries)
+                yield from settle(holder, deliveries, "done", records)
+                continue
+            for one in deliveries:
+                fate = context.random.random()
                 yield Pause(context.random.choice([0, 0.05]))
-                writes = [Put(b"/done/%d" % number, "new" if items is queue_items else "released")]
-                if fate < 0.1:
+                if fate < 0.1 and len(self.versions) == 2:  # or one version may sleep through the run
                     self.world.expire(holder.lease)
                     yield Pause(context.random.choice([0, 2]))
                 elif fate < 0.15:
                     yield from consumer.close(context)
-                if 0.2 < fate < 0.45:
-                    writes = layout.after_failure(name, one.item, "no", None)
-                elif fate > 0.9:
-                    writes = layout.after_release(name, one.item)
-                else:
-                    writes += layout.after_success(name, one.item, new_item(number, "json"))
-                with suppress(FencedError):
-                    yield from calls.settle(context, layout, [one], writes, [])
-                holder.forget(one.key, is_settled=True)
+                outcome = "failed" if 0.2 < fate < 0.45 else "released" if fate > 0.9 else "done"
+                yield from settle(holder, [one], outcome, ending(one, outcome))
 
     def observe(self, context):
-        while len(self.answers) < COUNT:
+        while not self.is_over:
             yield Pause(0.02)
             known = [one for one in self.ids if one not in self.answers or context.random.random() < 0.2]
             if not known:
                 continue
-            number = context.random.choice(known)
-            was_final = number in self.answers
-            if context.random.random() < 0.12:
-                if (yield from queue_status.cancel(context, self.layout, self.ids[number])):
-                    self.told(number, "cancelled")
+            number, epoch = context.random.choice(known), self.epoch
+            was_final, item_id = number in self.answers, self.ids[number]
+            if number // 3 % 2 and context.random.random() < 0.04:
+                if (yield from queue_status.cancel(context, self.layout, item_id, POLICY)):
+                    self.told(epoch, number, "cancelled")
             else:
-                status = yield from queue_status.status(context, self.layout, "json", self.ids[number])
-                assert (status.state != "unknown", status.attempts <= ATTEMPTS) == (True, True)
+                status = yield from queue_status.status(context, self.layout, "json", item_id)
+                assert status.state != "unknown" or epoch != self.epoch
+                assert (status.attempts <= ATTEMPTS, status.result in (None, number)) == (True, True)
                 if was_final or status.state in FINAL:
-                    self.told(number, status.state)
+                    self.told(epoch, number, status.state)
+
+    def restore(self, context):
+        """The backup has running items, and some items end after it."""
+        while self.restores_left:
+            wanted = context.random.randrange(COUNT // 2)
+            while len(self.answers) < wanted or not (self.held() or len(self.answers) == COUNT):
+                yield Pause(0.02)
+            self.world.back_up()
+            wanted = min(COUNT, len(self.answers) + context.random.randint(1, 5))
+            while len(self.answers) < wanted:
+                yield Pause(0.02)
+            self.world.restore()
+            self.ids, self.answers, self.epoch = {}, {}, self.epoch + 1
+            self.restores_left -= 1
+
+    def held(self):
+        return any(key.startswith(self.layout.active) for key in self.world.state)
+
+    def log(self):
+        return [json.loads(pair.value) for key, pair in self.world.state.items() if key.startswith(b"/log/")]
 
     def check(self):
-        places = (self.layout.ready, self.layout.scheduled, self.layout.active, self.layout.dead)
-        numbers = [int(name_in(key)) for key in self.world.state if key.startswith(b"/done/")]
-        numbers += [int(key.rpartition(b"%2F")[2]) for key in self.world.state if key.startswith(places)]
-        assert max(Counter(numbers).values(), default=1) == 1
+        """No item is in two places, or in one after it is done."""
+        layout = self.layout
+        ids = [item_id for _, item_id, _, outcome in self.log() if outcome == "done"]
+        for key, pair in self.world.state.items():
+            if key.startswith((layout.ready, layout.scheduled, layout.active, layout.dead)):
+                ids += (id_of(name) for name, _ in queue_items.unpacked(key, queue_items.item_in(pair)))
+        assert max(Counter(ids).values(), default=1) == 1
+
+    def look_again(self, context):
+        done = {item_id for _, item_id, _, outcome in self.log() if outcome == "done"}
+        for number, state in self.answers.items():
+            status = yield from queue_status.status(context, self.layout, "json", self.ids[number])
+            assert (status.state, self.ids[number] in done) == (state, state == "done")
+
+    def check_view(self, directory):
+        """An attempt without a line in the record was ended by a crash, a `close` or a cancellation."""
+        rows = attempts_of(self.world.events, directory)
+        shown = Counter((row["consumer"], row["id"], row["attempt"], row["outcome"]) for row in rows)
+        recorded = Counter(map(tuple, self.log()))
+        assert not recorded - shown
+        assert {outcome for *_, outcome in shown - recorded} <= {"failed", "released", "cancelled"}
+        for row in rows:
+            is_recorded = (row["consumer"], row["id"], row["attempt"], "failed") in recorded
+            assert row["error"] == (
+                None if row["outcome"] != "failed" else "no" if is_recorded else CONSUMER_GONE
+            )
+        assert {row["id"] for row in rows} <= {*self.ids.values()}
+        for number, state in self.answers.items():
+            own = [row for row in rows if row["id"] == self.ids[number]]
+            assert [row["attempt"] for row in own[:1]] in ([], [1])
+            for row, following in pairwise(own):
+                assert following["attempt"] == row["attempt"] + {"failed": 1, "released": 0}[row["outcome"]]
+            ends = [row["outcome"] for row in own if row["is_dead_letter"] or row["outcome"] in FINAL[::2]]
+            assert ends == [state] or (state, ends) == ("cancelled", [])
+
+    def run(self, released, directory):
+        world, current = self.world, (queue_items, queue_calls, queue_consumer)
+        for skew in (-0.5, 0.5):
+            world.start(self.produce(world.context(skew)))
+            world.start(self.observe(world.context()))
+        world.start(self.restore(world.context()))
+        consumers = [world.start(self.consume(world.context(), *one)) for one in (current, released) * 2]
+        victims = consumers[:2]
+
+        def kill_sometimes():
+            if victims and world.random.random() < 0.005 and (victim := victims.pop()) in world.processes:
+                world.kill(victim)
+
+        world.invariant = self.check
+        world.run(kill_sometimes)
+        world.start(self.look_again(world.context()))
+        world.run()
+        assert (len(self.answers), self.versions) == (COUNT, {"new", "released"})
+        self.check_view(directory)
 
 
-@pytest.mark.parametrize("seed", seeds(3, long=25))
-def test_every_item_ends_in_exactly_one_state(kv, seed, released):
-    scenario = Scenario(kv, seed)
-    world, current = scenario.world, (queue_items, queue_calls, queue_consumer)
-    for skew in (-0.5, 0.5):
-        world.start(scenario.produce(world.context(skew)))
-        world.start(scenario.observe(world.context()))
-    victims = [
-        world.start(scenario.consume(world.context(), *modules)) for modules in (current, released) * 2
-    ][:2]
+@pytest.mark.parametrize("seed", seeds(1, long=25))
+def test_every_item_ends_in_exactly_one_state(kv, seed, released, tmp_path):
+    Scenario(World(kv, seed, faults=0.1)).run(released, tmp_path)
 
-    def kill_sometimes():
-        if victims and world.random.random() < 0.005 and (victim := victims.pop()) in world.processes:
-            world.kill(victim)
 
-    def look_again(context):
-        for number, state in scenario.answers.items():
-            status = yield from queue_status.status(context, scenario.layout, "json", scenario.ids[number])
-            done = kv.get(f"/done/{number}")
-            assert (status.state, done and done.version) == (state, 1 if state == "done" else None)
-            assert status.result == (number if done else None)
-
-    world.invariant = scenario.check
-    world.run(kill_sometimes)
-    world.start(look_again(world.context()))
-    world.run()
-    assert len(scenario.answers) == COUNT
-    assert {pair.text for pair in kv.get_prefix("/done/")} == {"new", "released"}
+@pytest.mark.parametrize("seed", seeds(2, long=25))
+def test_so_it_does_with_a_small_quota_and_restores(seed, released, tmp_path):
+    with ExitStack() as stack:
+        scenario = Scenario(RestoringWorld(stack, seed, 0.1, QUOTA), restores=2)
+        scenario.run(released, tmp_path)
+    assert (scenario.refusals > 0, scenario.epoch) == (True, 2)
 
 
 @pytest.mark.parametrize("is_withdrawn", [True, False])
