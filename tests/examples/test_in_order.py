@@ -140,6 +140,8 @@ def test_background_tasks(machine):
     machine.python(program + ITEMS_WITH_EVERY_OUTCOME.format(query=example("queues.md", "FROM attempts")))
     printed = machine.run(example("tasks.md", "etcray queue show"))
     assert re.search(r"(?s)state +done.*result +2\n.*not cancelled", printed)
+    opening = example("tasks.md", "def count_words").partition("def ")[0]
+    machine.python(opening + example("tasks.md", "exist_ok=False") + example("tasks.md", "nightly.put_new"))
 
 
 def test_http_api(machine):

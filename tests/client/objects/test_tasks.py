@@ -1,6 +1,8 @@
 """Ids, priorities, statuses, results, cancellation and releases of a queue's items."""
 
 import json
+import pickle
+import random
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -14,15 +16,17 @@ from etcray.client import (
     CodecError,
     FencedError,
     ItemCancelledError,
+    ItemExistsError,
     ItemFailedError,
     ItemNotFoundError,
     Put,
     ResultTimeoutError,
 )
 from etcray.client.generated.message import INTERRUPTIONS_MAX
-from etcray.client.objects import queue_items
+from etcray.client.objects import queue_items, queue_status
 from etcray_storage.protocol import deadlines
 from tests.client.objects.test_queue import kill_consumers
+from tests.suites import seeds
 from tests.waiting import wait_for
 
 
@@ -76,13 +80,153 @@ def test_an_id_is_taken_until_its_record_expires(kv):
         assert kv.get("/etcray/queues/q/tasks/1/kept").lease == 0
 
 
-def test_a_plain_item_leaves_nothing_and_the_error_says_why(kv):
+def minutes_left(pair):
+    return round((deadlines.time_ms_of(pair.lease) / 1000 - time.time()) / 60)
+
+
+@pytest.mark.parametrize("seed", seeds(2, long=20))
+def test_items_have_one_life_however_they_are_put_and_acknowledged(kv, seed):
+    rng, states = random.Random(seed), {}
     with kv.queue("q") as queue:
-        item = queue.put(1)
-        queue.get().ack()
-        assert not kv.get_prefix("/etcray/queues/q/tasks/").kvs
-        with pytest.raises(ItemNotFoundError, match="without id="):
-            queue.result(item)
+        for kind in rng.sample(range(4), 4):
+            options = {"ids": [f"{kind}/{at}" for at in range(5)]} if kind & 1 else {}
+            states |= dict.fromkeys(queue.put_many(range(5), priority=kind & 2, **options), "waiting")
+        for _ in range(4):
+            held = queue.get_many(rng.randint(3, 5))
+            states |= {message.id: "running" for message in held}
+            rng.shuffle(held)
+            held.pop().ack() if rng.random() < 0.5 else queue.cancel(held.pop().id)
+            queue.ack_many(held)
+            states |= {message.id: "done" for message in held}
+            (last,) = (one for one, state in states.items() if state == "running")
+            states[last] = "cancelled" if queue.cancel(last) else "done"
+        for one in rng.sample(sorted(states), 8):
+            assert queue.discard(one) == (states[one] != "waiting")
+            states[one] = "waiting" if states[one] == "waiting" else "unknown"
+        assert {one: queue.status(one).state for one in states} == states
+        assert all(queue.result(one) is None for one, state in states.items() if state == "done")
+
+
+def test_a_pipeline_leaves_one_brief_record_for_a_batch(kv):
+    with kv.queue("q", result_ttl=None) as queue:
+        items = queue.put_many(range(100))
+        queue.ack_many(queue.get_many())
+        assert queue.discard(items[0])
+        (record,) = kv.get_prefix("/etcray/queues/q/tasks/")
+        assert (minutes_left(record), seen(queue, items[99])) == (5, ("done", 1, ""))
+        with pytest.raises(ItemNotFoundError, match="at most 300 s"):
+            queue.result(items[0])
+
+
+def put_by(way, kv, queue, value, item_id):
+    if way == "put":
+        assert queue.put(value, id=item_id) == item_id
+    elif way == "put_many":
+        assert queue.put_many([value, "twin"], ids=[item_id] * 2) == [item_id] * 2
+    else:
+        kv.txn().then(*queue.prepare_put_many([value, "twin"], ids=[item_id] * 2, priority=3)).commit()
+
+
+@pytest.mark.parametrize("way", ["put", "put_many", "prepare_put"])
+def test_an_id_is_free_after_a_cancellation_or_a_discard(kv, way):
+    with kv.queue("q") as queue:
+        for value in ("wrong", "ignored"):
+            put_by(way, kv, queue, value, "t")
+        wrong = queue.get()
+        assert (wrong.value, queue.discard("t"), queue.cancel("t")) == ("wrong", False, True)
+        put_by(way, kv, queue, "right", "t")
+        with pytest.raises(FencedError):
+            wrong.ack(result="wrong")
+        (right,) = queue.get_many()
+        right.ack(result=right.value)
+        put_by(way, kv, queue, "ignored", "t")
+        assert (queue.result("t"), queue.stats().unfinished) == ("right", 0)
+        assert (queue.discard("t"), queue.discard("t"), queue.status("t").state) == (True, True, "unknown")
+        put_by(way, kv, queue, "again", "t")
+        assert queue.get().value == "again"
+
+
+def test_a_caller_can_learn_which_ids_were_known(kv):
+    queue = kv.queue("q")
+    assert queue.put(1, id="a", exist_ok=False) == "a"
+    with pytest.raises(ItemExistsError, match="knows the id 'a',"):
+        queue.put(2, id="a", exist_ok=False)
+    with pytest.raises(ItemExistsError) as raised:
+        queue.put_many(range(104), ids=["b", "a", *map(str, range(101)), "b"], exist_ok=False)
+    assert (pickle.loads(pickle.dumps(raised.value)).ids, queue.stats().ready) == (("a", "b"), 103)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [123, 124, 125, 126, 300])
+def test_an_ack_takes_many_puts_with_ids(kv, count):
+    with kv.queue("q") as queue:
+        queue.put(0)
+        assert queue.get().ack(*queue.prepare_put_many(range(count), ids=map(str, range(count))))
+        assert queue.stats().ready == count
+
+
+@pytest.mark.parametrize("given_id", [None, "t"])
+def test_the_status_of_a_postponed_item_does_not_list_the_delayed_ones(timed, given_id, monkeypatch):
+    monkeypatch.delattr(queue_status, "_search_delayed")
+    with timed.queue("q") as queue:
+        failed, released = queue.put(1, id=given_id), queue.put(2, id=given_id and "u")
+        queue.get().nack("no", delay=600)
+        queue.get().release(600)
+        assert [seen(queue, failed), seen(queue, released)] == [("waiting", 1, "no"), ("waiting", 0, "")]
+        lives = {pair.lease and minutes_left(pair) for pair in timed.get_prefix("/etcray/queues/q/tasks/")}
+        assert lives == {0 if given_id else 15}
+
+
+def test_a_dead_letter_keeps_the_end_of_its_traceback(timed):
+    def read_page():
+        raise KeyError("page" * 10_000)
+
+    with timed.queue("q", max_attempts=1) as queue:
+        queue.put(1)
+        with suppress(KeyError), queue.get():
+            read_page()
+        assert "in read_page" in queue.dead_letters()[0].traceback
+    last = queue_items.Item(is_last=True)
+    (put,) = queue._layout.after_failure(b"name", last, "", None, "x" * 10**6 + "end\ud800")
+    assert json.loads(put.message.request_put.value)["traceback"] == "x" * 3_996 + "end?"
+
+
+def test_what_release_0_3_has_stored_is_not_lost(kv):
+    prefix, name = "/etcray/queues/q/", "1700000000000000000-00ff~"
+    lease = kv.lease(3_600)
+    for key, value in {
+        f"dead/{name}f": '{"value":1,"attempts":5,"error":"e"}',
+        "tasks/1/f": f'{{"name":"{name}f","state":"failed","attempts":5,"error":"e"}}',
+        "tasks/1/c": f'{{"name":"{name}c","state":"cancelled"}}',
+    }.items():
+        kv.put(prefix + key, value, lease=lease)
+    with kv.queue("q") as queue:
+        queue.put("again", id="c", exist_ok=False)
+        assert queue.get().value == "again"
+        lease.revoke()
+        queue.put(2, id="f")
+        assert (seen(queue, "f"), [one.value for one in queue.dead_letters()]) == (("failed", 5, "e"), [1])
+
+
+def test_items_and_records_of_format_2_are_read(timed):
+    prefix, name = "/etcray/queues/q/", "170000000000000000%d-00ff"
+    for key, value in {
+        f"dead/{name % 0}": '{"value":0,"attempts":1,"error":"e","traceback":"here"}',
+        f"tasks/1/+{name % 1}": f'{{"name":"{name % 1}","state":"done","attempts":1,"shared_by":"5"}}',
+        f"scheduled/{9 * 10**18}/{name % 4}": '{"value":4,"attempts":1}',
+        f"tasks/1/{name % 4}": f'{{"name":"{name % 4}","due_ns":{9 * 10**18}}}',
+        "tasks/1/c": f'{{"state":"cancelled","name":"{name % 5}~c"}}',
+        "owners/1": "",
+        f"active/1/1/{name % 6}": '{"value":6,"attempts":1,"is_last":true,'
+        '"policy":{"result_ttl_ms":0,"retry_delay_ns":5}}',
+    }.items():
+        timed.put(prefix + key, value)
+    held = queue_items.item_in(timed.get(f"{prefix}active/1/1/{name % 6}"))
+    assert held.policy == queue_items.Policy(result_ttl_ms=0, retry_delay_ns=5)
+    queue = timed.queue("q")
+    states = [queue.status(one).state for one in [*(name % at for at in (0, 1, 2, 3, 4, 6)), "c"]]
+    assert states == ["failed", "done", "unknown", "done", "waiting", "failed", "cancelled"]
+    assert queue.dead_letters()[0].traceback == "here"
 
 
 @pytest.mark.parametrize("given_id", [None, "t"])
@@ -96,11 +240,8 @@ def test_a_crash_on_the_last_attempt_is_a_failure_even_if_no_consumer_is_left(kv
     with pytest.raises(FencedError):
         zombie.ack()
     assert ([letter.id for letter in queue.dead_letters()], queue.cancel(item)) == ([item], False)
-    if given_id:
-        keys = [pair.key for pair in kv.get_prefix("/etcray/queues/q/") if pair.lease < 0]
-        assert [hours_left(kv, key) for key in keys] == [7 * 24] * 2
-    assert (queue.retry_dead([item]), queue.status(item).state) == (1, "waiting")
     assert not [pair for pair in kv.get_prefix("/etcray/queues/q/") if pair.lease < 0]
+    assert (queue.retry_dead([item]), queue.status(item).state) == (1, "waiting")
     for ids in ([item], None):
         queue.get().nack("again")
         assert seen(queue, item) == ("failed", 1, "again")
@@ -123,7 +264,6 @@ def test_an_item_can_be_cancelled_wherever_it_is(kv):
         with pytest.raises(FencedError, match="cancelled"):
             running[1].ack(Put("/out", ""), result=1)
         assert queue.ack_many(running[::2])
-        queue.put("again", id="s")
         assert [message.value for message in queue.get_many()] == [3, 5]
         assert (queue.stats().delayed, kv.get("/out")) == (1, None)
 
@@ -218,6 +358,9 @@ def test_records_and_names_of_format_1_are_read(timed):
         (lambda queue: queue.put(1, id=7), TypeError, "is a str"),
         (lambda queue: queue.put(1, id=""), ValueError, "1 to 256"),
         (lambda queue: queue.put(1, id="x" * 257), ValueError, "1 to 256"),
+        (lambda queue: queue.put_many([1, 2], ids=["a"]), ValueError, "2 values and 1 ids"),
+        (lambda queue: queue.put_many([1, 2], ids="ab"), TypeError, "ids"),
+        (lambda queue: queue.put_many([1, 2], ids=["a", None]), TypeError, "is a str"),
         (lambda queue: queue.put(1, priority=-1), ValueError, "0 to 9"),
         (lambda queue: queue.put(1, priority="high"), ValueError, "0 to 9"),
         (lambda queue: queue.status("foreign"), CodecError, "tasks/1/foreign"),

@@ -52,11 +52,14 @@ from etcray.client.objects.errors import CodecError
 from etcray.client.results import KeyValue
 from etcray_storage.errors import Code
 from etcray_storage.protocol import deadlines
+from etcray_storage.protocol.own_keys import QUEUES as QUEUES
+from etcray_storage.protocol.own_keys import count_in as count_in
 
-QUEUES: Final = b"/etcray/queues/"
 PACK_BYTES_MAX: Final = 64 * 1024
 ERROR_CHARACTERS_MAX: Final = 2_000
-TRACEBACK_CHARACTERS_MAX: Final = 4_000
+TRACEBACK_BYTES_MAX: Final = 4_000
+"""With the error, it stays within what a full store lets a failure add."""
+TRACEBACK_PART_CHARACTERS_MAX: Final = 500
 CONSUMER_GONE: Final = "the consumer stopped without acknowledging"
 FAILED_ACK: Final = "its ack or nack did not take effect"
 """A plain acknowledgement after a failed one would drop the item without its writes, so this is a failure."""
@@ -248,12 +251,6 @@ def holds(key: bytes, name: bytes) -> bool:
     return is_near and own[_TIME_DIGITS:].rpartition(b"+")[0] == name[_TIME_DIGITS:]
 
 
-def count_in(key: bytes) -> int:
-    """The number of items at this key."""
-    count = key[-4:].partition(b"+")[2]
-    return int(count) if count.isdigit() else 1
-
-
 def packed(entries: Sequence[tuple[bytes, Item]]) -> tuple[bytes, Item]:
     """Combine items with consecutive ids into a pack."""
     if len(entries) == 1:
@@ -296,11 +293,15 @@ def text_of(error: BaseException) -> str:
 
 
 def traceback_of(error: BaseException) -> str:
-    return "".join(format_exception(error))
+    """Its parts are shortened, so that a long message leaves room for the frames."""
+    parts = (part[:TRACEBACK_PART_CHARACTERS_MAX].rstrip("\n") for part in format_exception(error))
+    return "\n".join(parts) + "\n"
 
 
-def _storable(text: str) -> str:
-    return text.encode(errors="replace").decode()
+def _end_of(traceback: str) -> str:
+    """The innermost frames are at the end. JSON would take six bytes for a control character."""
+    data = traceback.encode(errors="replace")[-TRACEBACK_BYTES_MAX:]
+    return re.sub(rb"[\x00-\x08\x0b-\x1f]", b"?", data).decode(errors="ignore")
 
 
 def _returned(item: Item, **changes: Any) -> Item:
@@ -409,9 +410,8 @@ class Layout:
     def after_failure(
         self, name: bytes, item: Item, error: str, due_ns: int | None, traceback: str = ""
     ) -> list[Put]:
-        """Of a long traceback the end is kept, which has the innermost frames."""
-        text = _storable(error[:ERROR_CHARACTERS_MAX])
-        failed = _returned(item, error=text, traceback=_storable(traceback[-TRACEBACK_CHARACTERS_MAX:]))
+        text = error[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
+        failed = _returned(item, error=text, traceback=_end_of(traceback))
         if not item.is_last:
             return self._waiting_again(name, failed, item.since, due_ns)
         return [*self.put_dead(name, failed, encode_item(failed)), *self.on_last_failure(name, item, text)]
@@ -421,7 +421,7 @@ class Layout:
         dead = Put(self.dead + name, value)
         if not has_id(name):
             return [dead]
-        return [dead, self.put_record(name, Record(name.decode(), "failed", item.attempts, item.error))]
+        return [dead, self.put_record(name, Record(name.decode(), "failed", item.attempts))]
 
     def after_release(self, name: bytes, item: Item, due_ns: int | None = None) -> list[Put]:
         """The attempt does not count."""

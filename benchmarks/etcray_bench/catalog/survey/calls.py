@@ -471,6 +471,12 @@ _QUEUES: Final = [
         BYTES,
         _READ,
     ),
+    Row(
+        "Queue.discard",
+        lambda s: s.queue.discard("a"),
+        lambda s: s.store.kv.queue(s.name).status("a").state == "unknown",
+        [lambda s: s.queue.put(1, id="a"), lambda s: s.queue.get(), lambda s: s.it.ack(result=s.text)],
+    ),
     Row("Queue.join", lambda s: s.queue.join(), gives_any, (), ONE, _READ),
     Row("Queue.dead_letters", lambda s: s.queue.dead_letters(s.n), gives_n, r.dead, BATCH),
     Row("Queue.retry_dead", lambda s: s.queue.retry_dead(), r.readies_n, r.dead, BATCH),
