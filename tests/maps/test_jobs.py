@@ -33,7 +33,7 @@ from etcray.config.option_table import LaunchOptions
 from etcray.launching.inspection.claiming import claim_name
 from etcray.launching.launch import first_facts
 from etcray.maps import MapChangedError, MapError, records, space
-from etcray.maps.running import driver
+from etcray.maps.running import draining, driver
 from etcray.maps.workers import host
 from etcray.member.maintenance import pressure
 from etcray.runtime import run_file
@@ -256,6 +256,14 @@ def test_a_function_that_a_call_does_not_run_is_refused(jobs, local):
         jobs.drain(yields, local.queue("q"))
 
 
+def test_the_task_of_a_drain_of_the_release_works_on_the_queue(local, monkeypatch):
+    monkeypatch.setattr(draining, "GET_SECONDS", 0)
+    queue = local.queue("q", max_attempts=1)
+    ids = queue.put_many(["plain", "generator"])
+    assert draining.Handler(queue, lambda one: one.value == "plain" or yields(one), lambda: None)(None)
+    assert [queue.status(one).state for one in ids] == ["done", "failed"]
+
+
 def test_a_drain_that_finds_other_code_uses_no_attempt(local, monkeypatch):
     def verify(_manifest):
         if queue.stats().active:
@@ -265,7 +273,7 @@ def test_a_drain_that_finds_other_code_uses_no_attempt(local, monkeypatch):
     item = queue.put("item")
     monkeypatch.setattr(host.sources, "verify", verify)
     monkeypatch.setattr(host.ray, "get_runtime_context", lambda: Mock(was_current_actor_reconstructed=False))
-    worker = host.WorkerHost(host.packed(print, queue, {}, is_strict=True), "q", None)
+    worker = host.WorkerHost(host.packed(print, queue, {}), "q", is_strict=True)
     wait_for(worker.begin)
     worker.stop(30)
     assert str(worker.begin().error) == "another version"

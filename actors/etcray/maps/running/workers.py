@@ -40,7 +40,7 @@ class Workers:
         self, access: RayAccess, function: Any, queue: Any, options: dict[str, Any], restarts: int = -1
     ) -> None:
         self._access, self._name, self._grace = access, queue.name, options["grace"]
-        program = host.packed(function, queue, options, is_strict=not restarts)
+        program, self._is_strict = host.packed(function, queue, options), not restarts
         own = {"max_restarts": restarts, "max_task_retries": restarts, "max_concurrency": 4}
         with access.calls() as ray:
             self._program = program if len(program) <= INLINE_BYTES_MAX else ray.put(program)
@@ -95,7 +95,7 @@ class Workers:
     def _add(self, count: int, output_id: str | None = None) -> None:
         with self._access.calls():
             for _ in range(count):
-                one = self._kind.remote(self._program, self._name, output_id)
+                one = self._kind.remote(self._program, self._name, output_id, self._is_strict)
                 self._loading.add(one)
                 self._actors[one] = one.loaded.options(max_task_retries=0).remote()
 

@@ -28,23 +28,26 @@ RESTART_PAUSE_SECONDS: Final = 3.0
 """Slows down a failure that repeats, and lets the driver ask for its reason."""
 
 
-def packed(
-    function: Any, queue: Queue[Any] | AsyncQueue[Any], options: dict[str, Any], *, is_strict: bool
-) -> bytes:
-    """The actor's argument. It is unpickled in the actor's thread, where an error can be reported. If it
-    `is_strict`, the code is compared with the driver's before each item, and not only at the start."""
-    parts = sources.manifest(), function, queue, options, is_strict
+def packed(function: Any, queue: Queue[Any] | AsyncQueue[Any], options: dict[str, Any]) -> bytes:
+    """The actor's argument. It is unpickled in the actor's thread, where an error can be reported."""
+    parts = sources.manifest(), function, queue, options
     return bytes(cloudpickle.dumps(parts))  # type: ignore[no-untyped-call]
 
 
 class WorkerHost:
-    """The first process waits for `begin`, so that no item can crash it before `loaded` has answered."""
+    """The first process waits for `begin`, so that no item can crash it before `loaded` has answered. If
+    it `is_strict`, the code is compared with the driver's before each item, and not only at the start.
 
-    def __init__(self, program: bytes, name: str, output_id: str | None) -> None:
+    Running programs of the previous release call this class too, so its methods may only grow."""
+
+    def __init__(
+        self, program: bytes, name: str, output_id: str | None = None, is_strict: bool = False
+    ) -> None:
+        self._is_strict = is_strict
         self._output = printing.forwarded(output_id) if output_id else nullcontext()
         self._is_restarted = ray.get_runtime_context().was_current_actor_reconstructed
         self._loaded, self._begun, self._ended = threading.Event(), threading.Event(), threading.Event()
-        self._stopping: Future[float] = Future()
+        self._stopping: Future[float | None] = Future()
         self._failure: actor.Stopped | None = None
         if self._is_restarted:
             self._begun.set()
@@ -55,11 +58,13 @@ class WorkerHost:
         return self._failure
 
     def begin(self) -> actor.Stopped | None:
-        """Repeat the call to learn of a failure."""
         self._begun.set()
+        return self.failure()
+
+    def failure(self) -> actor.Stopped | None:
         return self._failure
 
-    def stop(self, grace: float) -> None:
+    def stop(self, grace: float | None = None) -> None:
         if not self._stopping.done():  # Ray may repeat the call
             self._stopping.set_result(grace)
         self._begun.set()
@@ -82,7 +87,7 @@ class WorkerHost:
 
     async def _work(self, program: bytes) -> None:
         """A class is created on the worker's loop, so that it can keep a client that belongs to that loop."""
-        manifest, function, queue, options, is_strict = cloudpickle.loads(program)
+        manifest, function, queue, options = cloudpickle.loads(program)
         sources.verify(manifest)
         function = function() if is_worker_class(function) else function
 
@@ -94,16 +99,15 @@ class WorkerHost:
                 return Released(RESTART_PAUSE_SECONDS)
             return function(message)
 
-        worker = AsyncWorker(queue, verified if is_strict else function, **options)
+        worker = AsyncWorker(queue, verified if self._is_strict else function, **options)
         if not self._is_restarted and inspect.isawaitable(answer := queue.stats()):  # tests the access
             await answer
         self._loaded.set()
         await asyncio.to_thread(self._begun.wait)
         if not self._stopping.done():
             running = asyncio.create_task(worker.run())
-            await asyncio.wait(
-                [running, asyncio.wrap_future(self._stopping)], return_when=asyncio.FIRST_COMPLETED
-            )
+            ends: list[asyncio.Future[Any]] = [running, asyncio.wrap_future(self._stopping)]
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             await asyncio.gather(
                 running, worker.stop(self._stopping.result() if self._stopping.done() else None)
             )
