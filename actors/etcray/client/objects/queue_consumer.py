@@ -189,15 +189,15 @@ class Consumer:
                     break
                 if drains and not head.active_keys and (yield from queue_calls.join(context, layout, 0)):
                     break
+                if demand.limit():  # an idle consumer counts too
+                    yield from self._registered_holder(context, demand)
                 candidates = yield from self._wait(context, demand, head, deadline, drains)
                 if not candidates:
                     self.rewind()
                     continue
             if not demand.limit():  # a registration after the caller's `close` would stay
                 break
-            holder = self._current_holder(context) or (yield from self._new_holder(context, demand))
-            if holder.state is State.REGISTERING:
-                yield from self._register(context, holder)
+            holder = yield from self._registered_holder(context, demand)
             if not (limit := demand.limit()):
                 break
             level = level_of(name_in(candidates[0].key))
@@ -321,6 +321,12 @@ class Consumer:
                 return _Head(page, wake_at, active.count)
 
     # --- claiming ---------------------------------------------------------------------------------
+
+    def _registered_holder(self, context: Context, demand: Demand) -> Steps[Holder]:
+        holder = self._current_holder(context) or (yield from self._new_holder(context, demand))
+        if holder.state is State.REGISTERING:
+            yield from self._register(context, holder)
+        return holder
 
     def _current_holder(self, context: Context) -> Holder | None:
         for holder in self._holders[-1:]:
