@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import itertools
 import json
@@ -256,9 +257,9 @@ def test_a_function_that_a_call_does_not_run_is_refused(jobs, local):
         jobs.drain(yields, local.queue("q"))
 
 
-def test_the_task_of_a_drain_of_the_release_works_on_the_queue(local, monkeypatch):
+def test_the_task_of_a_drain_of_the_release_works_on_the_queue(timed, monkeypatch):
     monkeypatch.setattr(draining, "GET_SECONDS", 0)
-    queue = local.queue("q", max_attempts=1)
+    queue = timed.queue("q", max_attempts=1)
     ids = queue.put_many(["plain", "generator"])
     assert draining.Handler(queue, lambda one: one.value == "plain" or yields(one), lambda: None)(None)
     assert [queue.status(one).state for one in ids] == ["done", "failed"]
@@ -273,9 +274,12 @@ def test_a_drain_that_finds_other_code_uses_no_attempt(local, monkeypatch):
     item = queue.put("item")
     monkeypatch.setattr(host.sources, "verify", verify)
     monkeypatch.setattr(host.ray, "get_runtime_context", lambda: Mock(was_current_actor_reconstructed=False))
+    loop = asyncio.new_event_loop()
+    monkeypatch.setattr(asyncio, "new_event_loop", lambda: loop)
     worker = host.WorkerHost(host.packed(print, queue, {}), "q", is_strict=True)
     wait_for(worker.begin)
     worker.stop(30)
+    loop.close()
     assert str(worker.begin().error) == "another version"
     assert (queue.status(item).state, queue.status(item).attempts) == ("waiting", 0)
 

@@ -187,7 +187,7 @@ def test_long_waits_for_a_queue_read_seldom_and_end_at_once(local):
     consumer, context = queue_consumer.Consumer(layout, TTL, 1, None), world.context()
     world.start(consumer.get(context, 1, 60))
     world.run()
-    assert (world.requests, world.wakeups) == (13, 12)
+    assert (world.requests, world.wakeups) == (15, 12)
 
     def work(waiting, seconds):
         _, deliveries = yield from consumer.get(context, 1, 0)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 from etcray.client.compare import Condition
 from etcray.client.core.leases import logger
 from etcray.client.core.requests import Operation
 from etcray.client.errors import EtcrayError
 from etcray.client.objects import queue_items
+from etcray.client.objects.codecs import Codec
 from etcray.client.objects.handles import MISSING
 from etcray.client.objects.queue_items import (
     FAILED_ACK,
@@ -17,6 +18,7 @@ from etcray.client.objects.queue_items import (
 )
 from etcray.client.objects.queue_settlement import (
     Done,
+    Ending,
     Failed,
     Interrupted,
     Released,
@@ -31,13 +33,20 @@ from etcray.client.objects.queue_states import (
     Holder,
 )
 
-if TYPE_CHECKING:
-    from etcray.client.aio.queue import AsyncQueue
-
 INTERRUPTIONS_MAX: Final = 20
 """Further interruptions of an item's `with` block count as failures: the cause may be a timeout."""
 
 V = TypeVar("V")
+
+
+class _Source(Protocol):
+    """What a message needs of its queue."""
+
+    _codec: Codec
+
+    async def _end(
+        self, hold: Hold, end: Ending, operations: Sequence[Operation] = (), compare: Sequence[Condition] = ()
+    ) -> bool: ...
 
 
 class AsyncMessage(Generic[V]):
@@ -48,7 +57,7 @@ class AsyncMessage(Generic[V]):
     happen once the message has been pickled, as for a Ray task. The copy can then call `ack` or `nack`, as
     long as the queue handle that received the message keeps its lease."""
 
-    def __init__(self, queue: AsyncQueue[V], delivery: Delivery, holder: Holder | None = None) -> None:
+    def __init__(self, queue: _Source, delivery: Delivery, holder: Holder | None = None) -> None:
         self.hold = Hold(delivery, holder)
         self._queue, self._delivery = queue, delivery
         self._decoded: list[V] = []

@@ -217,7 +217,7 @@ class AsyncWorker:
                 if self._is_async:
                     call = Call(self._function, message, None)
                 else:
-                    blocking = Message(self._blocking_queue, message.hold.delivery)
+                    blocking: Message[Any] = Message(self._blocking_queue, message.hold.delivery)
                     blocking.hold = message.hold
                     call = Call(self._function, blocking, thread)
                 self._running[slot] = call
