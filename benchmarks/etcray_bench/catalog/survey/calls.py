@@ -478,6 +478,7 @@ _QUEUES: Final = [
         [lambda s: s.queue.put(1, id="a"), lambda s: s.queue.get(), lambda s: s.it.ack(result=s.text)],
     ),
     Row("Queue.join", lambda s: s.queue.join(), gives_any, (), ONE, _READ),
+    Row("Queue.items", lambda s: s.queue.items("dead", s.n), lambda s: len(s.it.items) == s.n, r.dead, BATCH),
     Row("Queue.dead_letters", lambda s: s.queue.dead_letters(s.n), gives_n, r.dead, BATCH),
     Row("Queue.retry_dead", lambda s: s.queue.retry_dead(), r.readies_n, r.dead, BATCH),
     Row("Queue.delete_dead", lambda s: s.queue.delete_dead(), r.empties_queue, r.dead, BATCH),
