@@ -60,10 +60,18 @@ from typing import TYPE_CHECKING, Any
 from etcray import own_release
 
 if TYPE_CHECKING:
-    from etcray.client import AsyncClient, AsyncWorker, Client, Worker
+    from etcray.client import AsyncClient, AsyncWorker, BrokenProcessError, Client, PermanentError, Worker
     from etcray.cluster import Cluster
 
-__all__ = ["AsyncClient", "AsyncWorker", "Client", "Cluster", "Worker"]
+__all__ = [
+    "AsyncClient",
+    "AsyncWorker",
+    "BrokenProcessError",
+    "Client",
+    "Cluster",
+    "PermanentError",
+    "Worker",
+]
 
 own_release.keep()
 
@@ -73,7 +81,7 @@ def __getattr__(name: str) -> Any:
         from etcray.cluster import Cluster
 
         return Cluster
-    if name in ("Client", "AsyncClient", "Worker", "AsyncWorker"):
+    if name in __all__:
         import etcray.client
 
         return getattr(etcray.client, name)

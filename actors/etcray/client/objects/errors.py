@@ -54,3 +54,12 @@ class ItemCancelledError(EtcrayError):
 
 class ResultTimeoutError(EtcrayError, TimeoutError):
     """An item was not finished within the timeout. It stays in its queue."""
+
+
+class PermanentError(Exception):
+    """Raise this in the function of a worker or a job to fail its item for good, without retries."""
+
+
+class BrokenProcessError(Exception):
+    """Raise this in the function of a worker or a job if its process can serve no more items. It counts as a
+    crash of the process."""
