@@ -1,6 +1,7 @@
 """Runs the user's function in Ray's workers.
 
 pool       Ray tasks or actors
+shortage   says which resource they wait for
 actor      their entry points
 host       the actor that keeps a queue's worker running
 task       computes some items, and commits or returns their results
