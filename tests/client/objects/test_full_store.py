@@ -52,6 +52,8 @@ def test_workers_empty_a_pipeline_that_refuses_producers(is_alarmed: bool) -> No
         with Worker(server.client().queue("a/b", max_attempts=2), work, concurrency=4, rate=1_000):
             assert queue.join(60)
         assert queue.result("named") == "named"
+        queue.discard_all()
+        assert [queue.status(one).state for one in ("named", "bad")] == ["unknown", "failed"]
         assert [letter.id for letter in queue.dead_letters()] == ["bad"]
         assert queue.retry_dead() == 1
         following.get(timeout=30).ack()

@@ -7,7 +7,7 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray.cli.main import app
-from etcray.client.objects import queue_listing
+from etcray.client.objects import queue_listing, queue_status
 from etcray.errors import CommandFailedError, OptionsError
 from tests.suites import seeds
 
@@ -36,6 +36,20 @@ def test_an_item_is_shown_and_cancelled(timed, etcray):
     assert etcray("cancel", "q", waiting) == f"cancelled {waiting}\n"
     assert json.loads(etcray("cancel", "q", waiting, "--json")) == {"id": waiting, "state": "cancelled"}
     assert queue.stats().unfinished == 0
+
+
+def test_the_records_of_ended_items_are_discarded_page_by_page(timed, etcray, monkeypatch):
+    monkeypatch.setattr(queue_status, "BATCH_ITEMS_MAX", 2)
+    queue = timed.queue("q", max_attempts=1)
+    ids = queue.put_many(range(6), ids=[*"abcdef"])
+    done, failed, delayed, _running, cancelled = queue.get_many(5)
+    done.ack(result=1)
+    failed.nack()
+    delayed.release(60)
+    queue.cancel(cancelled.id)
+    assert etcray("discard-all", "q").startswith("discarded")
+    states = [queue.status(one).state for one in ids]
+    assert states == ["unknown", "failed", "waiting", "running", "unknown", "waiting"]
 
 
 @pytest.mark.parametrize("command", ["show", "cancel"])

@@ -105,6 +105,9 @@ def test_items_have_one_life_however_they_are_put_and_acknowledged(kv, seed):
             states[one] = "waiting" if states[one] == "waiting" else "unknown"
         assert {one: queue.status(one).state for one in states} == states
         assert all(queue.result(one) is None for one, state in states.items() if state == "done")
+        queue.discard_all()
+        left = {one: state if state == "waiting" else "unknown" for one, state in states.items()}
+        assert {one: queue.status(one).state for one in states} == left
 
 
 def test_a_pipeline_leaves_one_brief_record_for_a_batch(kv):

@@ -151,6 +151,14 @@ def delete_dead(
     at.answer({"name": name, "deleted": count}, [f"deleted {count} dead letter{'' if count == 1 else 's'}"])
 
 
+@queue_app.command(name="discard-all")
+def discard_all(name: QueueName, *, at: ClientOptions) -> None:
+    """Delete the records of all items that are done or cancelled, which frees their results and ids."""
+    with client_of(at) as client:
+        _queue(client, name).discard_all()
+    at.answer({"name": name}, ["discarded the records of the items that are done or cancelled"])
+
+
 def _content(item: Item | None, field: str) -> tuple[dict[str, Any], str]:
     """A value or a result, as fields of JSON and as text. A pickle is never loaded."""
     from etcray.client import CodecError

@@ -204,6 +204,10 @@ class AsyncQueue(AsyncHandle, Generic[V]):
         Returns whether the item is now unknown, which it is not if it is waiting, running or has failed."""
         return await self._run(queue_status.discard(self._context, self._layout, id))
 
+    async def discard_all(self) -> None:
+        """As `discard`, for every item that is done or cancelled. It also works in a full queue."""
+        await self._run(queue_status.discard_all(self._context, self._layout))
+
     # --- consumers --------------------------------------------------------------------------------
 
     async def get(self, timeout: float | None = None) -> AsyncMessage[V] | None:

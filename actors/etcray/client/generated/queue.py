@@ -205,6 +205,10 @@ class Queue(Handle, Generic[V]):
         Returns whether the item is now unknown, which it is not if it is waiting, running or has failed."""
         return self._run(queue_status.discard(self._context, self._layout, id))
 
+    def discard_all(self) -> None:
+        """As `discard`, for every item that is done or cancelled. It also works in a full queue."""
+        self._run(queue_status.discard_all(self._context, self._layout))
+
     # --- consumers --------------------------------------------------------------------------------
 
     def get(self, timeout: float | None = None) -> Message[V] | None:

@@ -60,6 +60,7 @@ LOOKS_MAX: Final = 1_000
 POLL_SECONDS_FIRST: Final = 0.5
 POLL_SECONDS_MAX: Final = 5.0
 """A waiter looks for the item this often, for the ends that write no record."""
+_ENDED: Final = "done", "cancelled"
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +95,7 @@ class _Found(NamedTuple):
     @property
     def has_ended(self) -> bool:
         """Whether the item has left the queue for good, which a dead letter has not."""
-        return (record := self.record) is not None and record.state in ("done", "cancelled")
+        return (record := self.record) is not None and record.state in _ENDED
 
 
 def _read_record(context: Context, layout: Layout, item_id: str) -> Steps[_Found]:
@@ -297,6 +298,19 @@ def discard(context: Context, layout: Layout, item_id: str) -> Steps[bool]:
             if answer.succeeded or (is_resent and record.state and not record.shared_by):
                 return True
     raise _too_busy(item_id)
+
+
+def discard_all(context: Context, layout: Layout) -> Steps[None]:
+    """One pass of deletes, which also works when the store is full. A record that has changed since it was
+    read stays: it may be that of a new item."""
+    start, end = layout.records, prefix_end(layout.records)
+    while True:
+        (page,) = yield from steps.read(context, Range(start, end, limit=BATCH_ITEMS_MAX))
+        ended = [pair for pair in page if record_in(pair).state in _ENDED]
+        yield from queue_calls.move_all(context, ended, lambda _: ())
+        if not page.more:
+            return
+        start = page.kvs[-1].key + b"\0"
 
 
 def _too_busy(item_id: str) -> ExhaustedError:

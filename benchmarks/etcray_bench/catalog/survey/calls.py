@@ -477,6 +477,12 @@ _QUEUES: Final = [
         lambda s: s.store.kv.queue(s.name).status("a").state == "unknown",
         [lambda s: s.queue.put(1, id="a"), lambda s: s.queue.get(), lambda s: s.it.ack(result=s.text)],
     ),
+    Row(
+        "Queue.discard_all",
+        lambda s: s.queue.discard_all(),
+        lambda s: s.store.kv.queue(s.name).status("a").state == "unknown",
+        [lambda s: s.queue.put(1, id="a"), lambda s: s.queue.get(), lambda s: s.it.ack(result=s.text)],
+    ),
     Row("Queue.join", lambda s: s.queue.join(), gives_any, (), ONE, _READ),
     Row("Queue.items", lambda s: s.queue.items("dead", s.n), lambda s: len(s.it.items) == s.n, r.dead, BATCH),
     Row("Queue.dead_letters", lambda s: s.queue.dead_letters(s.n), gives_n, r.dead, BATCH),
