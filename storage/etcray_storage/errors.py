@@ -15,9 +15,8 @@ from __future__ import annotations
 
 from enum import IntEnum
 from typing import Final
-from urllib.parse import unquote
 
-from etcray_storage.protocol.own_keys import QUEUES
+from etcray_storage.protocol.own_keys import queue_name
 
 QUEUE_PREFIX_BYTES_MAX: Final = 256
 """An error shows this much of a queue's prefix."""
@@ -213,7 +212,7 @@ class NoRoomError(EtcdError):
 
     def __init__(self, prefix: bytes) -> None:
         self.prefix = prefix[:QUEUE_PREFIX_BYTES_MAX]
-        name = unquote(self.prefix.removeprefix(QUEUES).removesuffix(b"/").decode(errors="replace"))
+        name = queue_name(self.prefix)
         super().__init__(NO_ROOM.code, f"etcray: no room in queue {name!r}: {_CURE}", NO_ROOM.number)
 
 

@@ -323,6 +323,7 @@ FAILURES = (
             "QuotaNearlyFull"),
     Failure("A disk is full", "prefix", reports(Member, prefix_quotas=((b"/a", 9, 10),)), 3,
             "PrefixQuotaNearlyFull"),
+    Failure("A disk is full", "queue", reports(Member, full_queues=(b"/etcray/queues/a/",)), 3, "QueueFull"),
     Failure("A member cannot open its files", "damaged",
             lambda c: (c.change_spec(replace_after_seconds=0), c.damage_log(c.victim.host)), 8, DOWN,
             "healing", host=victim, info=CHANGING),

@@ -18,6 +18,7 @@ from etcray_storage.files.disk_space import DISK_FREE_WARNING_BYTES, is_nearly_f
 from etcray_storage.machine.alarms import SUPERSEDED
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmType
 from etcray_storage.protocol.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES, MIB
+from etcray_storage.protocol.own_keys import queue_name
 from etcray_storage.protocol.types import MemberId
 
 GIB: Final = 1024 * MIB
@@ -122,6 +123,9 @@ def of_space(statuses: Sequence[MemberStatus], copies: Mapping[str, HistoryStatu
                 f"{percent} %, and puts beyond it are refused",
                 show_key(prefix),
             )
+    for prefix in () if newest is None else newest.full_queues:
+        name = repr(queue_name(prefix))
+        yield kinds.QUEUE_FULL.found(f"the queue {name} is full, and refuses new items", name)
 
 
 def _of_member_disks(statuses: Sequence[MemberStatus]) -> Iterator[Condition]:

@@ -283,6 +283,13 @@ PREFIX_NEARLY_FULL: Final = Kind(
     "the keys below a prefix take 80 % of their quota",
     "Delete keys, or raise the quota with `etcray config set quota-prefix=PREFIX=SIZE`",
 )
+QUEUE_FULL: Final = Kind(
+    "QueueFull",
+    WARNING,
+    "a queue has reached its share of the quota, and refuses new items",
+    "Let workers finish its items, or free space with `etcray queue discard-all` or `delete-dead`, or raise "
+    "the quota with `etcray config set quota-backend-bytes=SIZE`",
+)
 COMPACTION_OVERDUE: Final = Kind(
     "CompactionOverdue", WARNING, "an automatic compaction is due, and has not been applied", _LOGS, (), 60
 )

@@ -536,6 +536,7 @@ class OpenMember:
             size_in_use_bytes=self.storage.tables.size_in_use_bytes,
             quota_bytes=self.storage.quota_bytes,
             prefix_quotas=machine.prefix_quotas,
+            full_queues=machine.full_queues,
             ready=ready,
             opening=None if ready else self._opening.progress,
             counts=self._counts(),

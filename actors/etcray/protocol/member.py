@@ -490,6 +490,8 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The storage quota; 0 if there is none."""
     prefix_quotas: tuple[tuple[bytes, int, int], ...] = ()
     """(prefix, used bytes, quota) for each prefix that has a quota."""
+    full_queues: tuple[bytes, ...] = ()
+    """The prefixes of queues that refuse their producers."""
     ready: bool
     """False until the member has applied everything it knew to be committed when it started."""
     opening: Progress | None = None

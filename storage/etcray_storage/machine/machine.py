@@ -226,6 +226,11 @@ class StateMachine:
         return self._quotas.all
 
     @property
+    def full_queues(self) -> tuple[bytes, ...]:
+        """The prefixes of queues that refuse their producers. Needs no lock."""
+        return self._handlers.queue_space.full_queues()
+
+    @property
     def cluster_version(self) -> int:
         """See `versions`. May be read without the lock."""
         return self._version.value

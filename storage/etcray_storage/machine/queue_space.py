@@ -24,6 +24,8 @@ NOSPACE alarm that is for a disk, or that a user raised.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from heapq import nlargest
+from operator import itemgetter
 from typing import Final
 
 from etcray_storage import errors
@@ -59,6 +61,8 @@ CONSUMER_KEYS_MAX: Final = 65_536
 """The most keys in each of a queue's `_CONSUMER_FOLDERS` that pass for free."""
 LEASES_MAX: Final = 131_072
 """A full store grants leases up to this number, because consumers and receipts need them."""
+FULL_QUEUES_MAX: Final = 10
+"""The most full queues that a member reports."""
 
 Writes = dict[bytes, int | None]
 """The size of each new value, by key; None for a deletion."""
@@ -138,6 +142,13 @@ class QueueSpace:
         """Whether any queue may have reached the producers' limit."""
         return self._exceeds(self._use.weight, PRODUCERS_FACTOR)
 
+    def full_queues(self) -> tuple[bytes, ...]:
+        """The prefixes of the largest queues that have reached the producers' limit. Any thread may ask."""
+        if not self.is_crowded():
+            return ()
+        largest = nlargest(FULL_QUEUES_MAX, self._use.weights.copy().items(), key=itemgetter(1))
+        return tuple(queue for queue, own in largest if self._exceeds(own, PRODUCERS_FACTOR))
+
     def is_in_force(self) -> bool:
         """Whether `check` replaces the usual checks of space, for a write that may put a key of a queue."""
         alarms = self._alarms
@@ -174,7 +185,7 @@ class QueueSpace:
         if whole.is_move:
             return
         for queue, effect in effects.items():
-            if not effect.is_move and not self._has_room(queue, growths, is_work=whole.taken > 0):
+            if not effect.is_move and not self._has_room(queue, effect, growths, is_work=whole.taken > 0):
                 raise NoRoomError(queue)
 
     def _is_free(self, key: bytes, queue: bytes, folder: bytes, value_bytes: int) -> bool:
@@ -196,11 +207,15 @@ class QueueSpace:
             raise error_by_number(errors.NO_SPACE.number)
         self._quotas.check(puts, unless_over=queues if is_paid else [])
 
-    def _has_room(self, queue: bytes, growths: dict[bytes, int], *, is_work: bool) -> bool:
+    def _has_room(self, queue: bytes, effect: _Effect, growths: dict[bytes, int], *, is_work: bool) -> bool:
+        """An item that multiplies in its own queue counts as growth, whatever it frees. Else each refusal
+        would pay for the next attempt, with the error that it adds to the item for free."""
+        multiplies = effect.returned > effect.taken > 0
         for prefix, used, limit in self._quotas.all:
             if queue.startswith(prefix) or prefix.startswith(queue):
                 growth = sum(one for key, one in growths.items() if key.startswith(prefix))
-                if growth > 0 and used + growth > limit * (OVERDRAFT_FACTOR if is_work else 1):
+                grows = growth > 0 or (multiplies and queue.startswith(prefix))
+                if grows and used + growth > limit * (OVERDRAFT_FACTOR if is_work else 1):
                     return False
         own = self._use.weights.get(queue, 0)
         if is_work and own <= self._quotas.store_bytes // NEARLY_EMPTY_DIVISOR:

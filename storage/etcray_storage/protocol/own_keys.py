@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import re
 from typing import Final
+from urllib.parse import unquote
 
 OWN_PREFIX: Final = b"/etcray/"
 SHARED_RECEIPTS: Final = OWN_PREFIX + b"receipts/"
@@ -48,3 +49,8 @@ def count_in(key: bytes) -> int:
 def hides_own_keys(prefix: bytes) -> bool:
     """Whether a log of this prefix leaves out etcray's own keys: it includes them, but does not name them."""
     return OWN_PREFIX.startswith(prefix) and len(prefix) < len(OWN_PREFIX.rstrip(b"/"))
+
+
+def queue_name(prefix: bytes) -> str:
+    """The name that users gave the queue whose keys have this prefix."""
+    return unquote(prefix.removeprefix(QUEUES).removesuffix(b"/").decode(errors="replace"))

@@ -292,7 +292,7 @@ def test_the_command_line_lists_queues_and_retries_dead_letters(local):
     assert lines[1][:6] == ["mail/100%", "2", "0", "1", "2", "1"]
     assert lines[4:] == [[one, "1", "no", "such", "mailbox"] for one in (first, second)]
     assert etcray("retry", mail.name, first) == "retried 1 dead letter\n"
-    with pytest.raises(CommandFailedError, match="retried 0 of 1"):
+    with pytest.raises(CommandFailedError, match="nothing was retried"):
         etcray("retry", mail.name, slow.id)
     assert json.loads(etcray("retry", mail.name, "--json"))["retried"] == 1
     assert mail.stats().ready == 4

@@ -156,3 +156,14 @@ def test_pages_of_any_size_list_each_item_once(timed, seed, monkeypatch):
             assert sorted(found) == sorted(items.items())
         monkeypatch.setattr(queue_listing, "PAGE_BYTES_MAX", 1)
         assert len(queue.items("ready").items) == 1
+
+
+def test_a_mistyped_name_or_id_is_told(timed, etcray):
+    arguments = ["queue", "stats", "typo", "--endpoints", timed.endpoints[0]]
+    assert "'typo' is empty or does not exist" in CliRunner().invoke(app, arguments).stderr
+    queue = timed.queue("q", max_attempts=1)
+    queue.put(1, id="a")
+    queue.get().nack()
+    with pytest.raises(CommandFailedError, match="has no item 'typo'"):
+        etcray("retry", "q", "a", "typo")
+    assert queue.stats().dead == 1

@@ -202,3 +202,12 @@ def test_workers_stop_for_any_other_alarm(cause: str) -> None:
         store.change(SpaceReport(MemberId(11 if cause == "disk" else 12), low=True))
     assert store.write(A, store.first(A + b"ready/"), (A + b"active/", 1)) == NO_SPACE
     assert store.error(LeaseGrantRequest(ID=1, TTL=9)) == NO_SPACE
+
+
+def test_a_queue_is_reported_as_full_exactly_while_it_refuses_producers() -> None:
+    store = Store()
+    assert not store.write(B, None, (B + b"ready/", 10))
+    while not store.machine.full_queues:
+        assert not store.write(A, None, (A + b"ready/", 5_000))
+    assert store.machine.full_queues == (A,)
+    assert store.write(A, None, (A + b"ready/", 10)) == NO_ROOM

@@ -33,7 +33,19 @@ app.add_typer(queue_app, name="queue")
 def _queue(client: Client, name: str) -> Queue[object]:
     if not name:
         raise OptionsError("the name of a queue cannot be empty")
-    return client.queue(name)
+    queue: Queue[object] = client.queue(name)
+    if not client.get_prefix(queue._layout.prefix, count_only=True).count:
+        typer.echo(f"the queue {name!r} is empty or does not exist: `etcray queue ls` lists all", err=True)
+    return queue
+
+
+def _dead_letters(queue: Queue[object], ids: list[str] | None, verb: str) -> list[str]:
+    """The ids without repetitions. Raises CommandFailedError unless all are those of dead letters."""
+    wanted = list(dict.fromkeys(ids or ()))
+    for item_id in wanted:
+        if (state := _inspect(queue, item_id)[0].state) != "failed":
+            raise CommandFailedError(f"nothing was {verb}: item {item_id!r} is {state}, not a dead letter")
+    return wanted
 
 
 def client_of(at: ClientOptions) -> Client:
@@ -113,14 +125,10 @@ def retry(
     *,
     at: ClientOptions,
 ) -> None:
-    """Return dead letters to the queue, with a new set of attempts."""
+    """Give dead letters a new set of attempts. Retries nothing if one of the IDs is not a dead letter."""
     with client_of(at) as client:
-        count = _queue(client, name).retry_dead(ids or None)
-    if ids and count < len(set(ids)):
-        raise CommandFailedError(
-            f"retried {count} of {len(set(ids))}: the others are not dead letters of queue {name!r}. "
-            "`etcray queue items NAME dead` lists them"
-        )
+        queue = _queue(client, name)
+        count = queue.retry_dead(_dead_letters(queue, ids, "retried") or None)
     at.answer({"name": name, "retried": count}, [f"retried {count} dead letter{'' if count == 1 else 's'}"])
 
 
@@ -140,12 +148,7 @@ def delete_dead(
         raise OptionsError("give either the IDs of dead letters, or --all")
     with client_of(at) as client:
         queue = _queue(client, name)
-        wanted = list(dict.fromkeys(ids or ()))
-        for item_id in wanted:
-            if (state := _inspect(queue, item_id)[0].state) != "failed":
-                raise CommandFailedError(
-                    f"nothing was deleted: item {item_id!r} is {state}, not a dead letter"
-                )
+        wanted = _dead_letters(queue, ids, "deleted")
         count = len(wanted) or queue.stats().dead
         queue.delete_dead(wanted or None)
     at.answer({"name": name, "deleted": count}, [f"deleted {count} dead letter{'' if count == 1 else 's'}"])
