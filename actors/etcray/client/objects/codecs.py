@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import json
-import pickle
 from collections.abc import Callable
 from typing import Any, Final, Literal
 
@@ -30,7 +29,7 @@ _CONSTANTS: Final = {
 """Words that people write for JSON's constants. Stored as text, all of them would count as true."""
 
 _to_json: Final = json.JSONEncoder(
-    ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=json_values.from_array
+    ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=json_values.converted
 ).encode
 
 
@@ -48,11 +47,11 @@ def encode(value: Any, codec: Codec) -> bytes:
     """Raises CodecError or ValueTooLargeError."""
     try:
         if codec == "json":
-            data = _to_json(value).encode()
+            data = _as_json(value).encode()
         else:
             data = pickling.dumps(value)
-    except (TypeError, ValueError, RecursionError, pickle.PicklingError) as error:
-        advice = '; convert it, or use codec="pickle"' if codec == "json" else ""
+    except Exception as error:  # both codecs run the code of the value's classes
+        advice = '; convert it, or use codec="pickle"' if codec == "json" else "; convert it"
         message = f"cannot encode the value as {codec}: {error}{advice}"
         raise CodecError(Code.INVALID_ARGUMENT, message) from error
     if len(data) > VALUE_BYTES_MAX:
@@ -62,6 +61,15 @@ def encode(value: Any, codec: Codec) -> bytes:
             "a file or an object store and keep its path here, or split it into several values",
         )
     return data
+
+
+def _as_json(value: Any) -> str:
+    try:
+        return _to_json(value)
+    except TypeError as error:
+        if not str(error).startswith("keys must be"):
+            raise
+    return _to_json(json_values.exact(value))  # the standard encoder has no hook for keys
 
 
 def decode(data: bytes, codec: Codec, key: bytes, unpickle: Callable[[bytes], Any] = pickling.loads) -> Any:

@@ -194,10 +194,10 @@ def _pickler_class() -> Any:
         def reducer_override(self, thing: Any) -> Any:
             if self.definitions is not None and ray_private.is_reference(thing):
                 raise RayReferenceError(f"it has an {type(thing).__name__}, which ends with its owner in Ray")
-            if _is_tensor_view(thing):
-                own = thing.detach().clone().requires_grad_(thing.requires_grad)
-                vars(own).update(vars(thing))
-                return own.__reduce_ex__(5)
+            if _is_on_device(thing):
+                return reduced_copy(thing, "cpu")
+            if is_tensor_view(thing):
+                return reduced_copy(thing)
             if not isinstance(thing, type) or not is_dynamic(thing):
                 return super().reducer_override(thing)
             ray_id, definition = ray_private.class_id(thing, create=self.definitions is None), b""
@@ -213,12 +213,28 @@ def _pickler_class() -> Any:
     return Pickler
 
 
-def _is_tensor_view(thing: Any) -> bool:
+def reduced_copy(tensor: Any, device: str | None = None) -> Any:
+    """What a pickler stores for an independent copy of a torch tensor, by default on the same device."""
+    own = tensor.detach().to(device or tensor.device, copy=True).requires_grad_(tensor.requires_grad)
+    vars(own).update(vars(tensor))
+    return own.__reduce_ex__(5)
+
+
+def is_tensor_view(thing: Any) -> bool:
     """Whether `thing` is a view of a larger torch tensor, all of which torch would pickle."""
     torch: Any = sys.modules.get("torch")
-    if type(thing) is not getattr(torch, "Tensor", None) or thing.layout != torch.strided:
+    if type(thing) is not getattr(torch, "Tensor", None) or thing.layout != torch.strided or thing.is_meta:
         return False
     return bool(thing.untyped_storage().nbytes() > thing.numel() * thing.element_size())
+
+
+def _is_on_device(thing: Any) -> bool:
+    """Whether `thing` is a torch tensor whose pickle would load only on a machine with its accelerator. A
+    Parameter is pickled as the plain tensor that it wraps."""
+    torch: Any = sys.modules.get("torch")
+    if not isinstance(thing, getattr(torch, "Tensor", ())) or isinstance(thing, torch.nn.Parameter):
+        return False
+    return thing.device.type not in ("cpu", "meta")
 
 
 def is_dynamic(kind: type) -> bool:
