@@ -209,7 +209,7 @@ class QueueSpace:
 
     def _has_room(self, queue: bytes, effect: _Effect, growths: dict[bytes, int], *, is_work: bool) -> bool:
         """An item that multiplies in its own queue counts as growth, whatever it frees. Else each refusal
-        would pay for the next attempt, with the error that it adds to the item for free."""
+        would pay for the next attempt, with the traceback that it adds to the item for free."""
         multiplies = effect.returned > effect.taken > 0
         for prefix, used, limit in self._quotas.all:
             if queue.startswith(prefix) or prefix.startswith(queue):

@@ -15,6 +15,26 @@ from tests.waiting import wait_for
 pytestmark = pytest.mark.slow
 
 
+def limit_queues(server: LocalServer, quota_bytes: int) -> None:
+    member, upkeep = (
+        server._member,
+        Upkeep(quota_bytes=16 * MIB, prefix_quotas=(("/etcray/queues/", quota_bytes),)),
+    )
+    member.set_overrides(msgspec.structs.replace(member.cluster, upkeep=upkeep).overrides)
+    wait_for(lambda: member._require_open().duties.applier.machine.prefix_quotas or None, "the quota")
+
+
+def test_the_traceback_of_a_refused_crawler_buys_no_room_for_its_next_attempt() -> None:
+    with LocalServer() as server, server.client().queue("q", retry_delay=0) as queue:
+        queue.put_new(range(100))
+        limit_queues(server, 1_500)
+        for attempt in (1, 2):
+            message = queue.get(timeout=30)
+            assert message.attempt == attempt
+            with pytest.raises(ExhaustedError, match="no room in queue 'q'"), message:
+                message.ack(*queue.prepare_put_new(["a", "b"]))
+
+
 @pytest.mark.parametrize("is_alarmed", [True, False], ids=["alarm", "prefix quota"])
 def test_workers_empty_a_pipeline_that_refuses_producers(is_alarmed: bool) -> None:
     with LocalServer() as server:
@@ -27,11 +47,7 @@ def test_workers_empty_a_pipeline_that_refuses_producers(is_alarmed: bool) -> No
             opened.alarms._live_bytes = lambda: 1 << 40
             wait_for(lambda: machine.over_quota or None, "the alarm")
         else:
-            upkeep = Upkeep(quota_bytes=16 * MIB, prefix_quotas=(("/etcray/queues/", 1_500),))
-            server._member.set_overrides(
-                msgspec.structs.replace(server._member.cluster, upkeep=upkeep).overrides
-            )
-            wait_for(lambda: machine.prefix_quotas or None, "the quota")
+            limit_queues(server, 1_500)
         kv = server.client()
         queue, following = kv.queue("a/b", max_attempts=2), kv.queue("next")
         with pytest.raises(ExhaustedError, match="no room in queue 'a/b'"):
