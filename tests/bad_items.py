@@ -26,6 +26,12 @@ def expected(items):
     return [number if kind == "healthy" else None for kind, number in items]
 
 
+def check(queue, ids, items):
+    """For a queue with `max_attempts=1`."""
+    found = [(one.state, one.attempts) for one in map(queue.status, ids)]
+    assert found == [("done" if kind == "healthy" else "failed", 1) for kind, _ in items]
+
+
 class _Memory:
     pass
 

@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from etcray import AsyncClient, AsyncWorker, Worker
+from etcray import AsyncClient, AsyncWorker, BrokenProcessError, Worker
 from etcray.client import ItemFailedError, Put, UnavailableError, Version
 from etcray.client.errors import ExhaustedError
 from etcray.client.objects import queue_calls
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    for name in ("OUTAGE_PAUSE_SECONDS", "CHECK_SECONDS", "OVERRUN_SECONDS"):
+    for name in ("OUTAGE_PAUSE_SECONDS", "CHECK_SECONDS", "STOP_NOTICE_SECONDS"):
         monkeypatch.setattr(workers, name, 0.02)
 
 
@@ -51,10 +51,9 @@ def test_failures_are_retried_after_growing_pauses(timed, caplog):
             sys.exit(3)
         if message.value == "refused":
             message.ack(compare=[Version("/never") == 1])
-        return {1}
 
     queue, times = timed.queue("q", max_attempts=3, retry_delay=0.05), []
-    errors = {"raises": "disk 3", "exits": "SystemExit", "refused": "did not take", "set": "cannot encode"}
+    errors = {"raises": "disk 3", "exits": "SystemExit", "refused": "did not take"}
     with Worker(queue, fail):
         for item in [queue.put(value, id=value) for value in errors]:
             with pytest.raises(ItemFailedError, match=f"attempt 3: .*{errors[item]}"):
@@ -120,14 +119,14 @@ def test_a_running_function_is_told_and_its_late_result_is_refused(timed, is_asy
     assert (status.state, status.attempts, status.result) == (*expected[cause], None)
 
 
-def test_functions_that_hang_give_up_their_slots_until_they_are_too_many(timed, monkeypatch):
-    monkeypatch.setattr(workers, "ABANDONED_MAX", 2)
+def test_a_call_that_hangs_keeps_its_slot_and_all_that_hang_end_the_worker(timed, monkeypatch):
+    monkeypatch.setattr(workers, "HANG_SECONDS", 0.1)
     queue, go = timed.queue("q", max_attempts=1), threading.Event()
-    ids = queue.put_many([True, True, False, True])
-    with pytest.raises(RuntimeError, match="3 calls hang"):
-        Worker(queue, lambda message: message.value and go.wait(60), time_limit=0.3).run()
+    ids = [queue.put(hangs) for hangs in (True, False, True, False)]
+    with pytest.raises(BrokenProcessError, match="calls hang"):
+        Worker(queue, lambda one: one.value and go.wait(60), concurrency=2, time_limit=0.3).run()
     go.set()
-    assert [queue.status(one).state for one in ids] == ["failed", "failed", "done", "failed"]
+    assert [queue.status(one).state for one in ids] == ["failed", "done", "failed", "waiting"]
 
 
 def test_the_rate_is_shared_and_holds_no_item_back(timed):

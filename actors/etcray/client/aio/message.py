@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, Generic, Protocol, Self, TypeVar
+from typing import Any, Generic, Protocol, Self, TypeVar
 
 from etcray.client.compare import Condition
 from etcray.client.core.leases import logger
@@ -17,12 +17,14 @@ from etcray.client.objects.queue_items import (
     Delivery,
 )
 from etcray.client.objects.queue_settlement import (
+    INTERRUPTIONS_MAX,
     Done,
     Ending,
     Failed,
     Interrupted,
     Released,
     failure_of,
+    unstorable,
 )
 from etcray.client.objects.queue_states import (
     ATTEMPTED,
@@ -32,9 +34,6 @@ from etcray.client.objects.queue_states import (
     Hold,
     Holder,
 )
-
-INTERRUPTIONS_MAX: Final = 20
-"""Further interruptions of an item's `with` block count as failures: the cause may be a timeout."""
 
 V = TypeVar("V")
 
@@ -94,7 +93,12 @@ class AsyncMessage(Generic[V]):
         Returns False, and changes nothing, if a condition in `compare` does not hold. Raises FencedError if
         the message is already settled, was cancelled or has returned to the queue."""
         self.hold.note(Event.TRY)
-        encoded = None if result is MISSING else queue_items.new_item(result, self._queue._codec)
+        try:
+            encoded = None if result is MISSING else queue_items.new_item(result, self._queue._codec)
+        except Exception as error:
+            if self.hold.errors is not None:
+                self.hold.errors[:] = [unstorable(error)]
+            raise
         return await self._queue._end(self.hold, Done(encoded), operations, compare)
 
     async def nack(self, error: str = "", delay: float | None = None) -> None:
@@ -116,6 +120,9 @@ class AsyncMessage(Generic[V]):
             return
         if error is None:
             await (self.nack(FAILED_ACK) if state in ATTEMPTED else self.ack())
+            return
+        if isinstance(error, Exception) and self.hold.errors is not None:
+            self.hold.errors[:] = self.hold.errors or [error]
             return
         failure = failure_of(error)
         end = failure if isinstance(error, Exception) else Interrupted(failure, INTERRUPTIONS_MAX)

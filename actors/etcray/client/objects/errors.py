@@ -60,6 +60,13 @@ class PermanentError(Exception):
     """Raise this in the function of a worker or a job to fail its item for good, without retries."""
 
 
+def is_permanent(error: BaseException) -> bool:
+    """Whether the function has asked for no retry, also from a task of a TaskGroup."""
+    if isinstance(error, BaseExceptionGroup):
+        return error.subgroup(PermanentError) is not None
+    return isinstance(error, PermanentError)
+
+
 class BrokenProcessError(Exception):
     """Raise this in the function of a worker or a job if its process can serve no more items. It counts as a
     crash of the process."""

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from etcray.client.compare import Condition, CreateRevision, Lease, ModRevision
+from etcray.client.compare import Condition, CreateRevision, Lease, ModRevision, Version
 from etcray.client.core import expiry, steps
 from etcray.client.core.requests import Delete, Nested, Operation, Put, Range, TxnParts
 from etcray.client.core.steps import (
@@ -54,6 +54,7 @@ from etcray.client.objects.queue_items import (
     stamp,
     unpacked,
 )
+from etcray.client.objects.queue_settlement import Crashed, after_crash
 from etcray.client.results import KeyValue, OperationResult, PutResult, TxnResult
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code
@@ -247,6 +248,17 @@ def settle(
                 one.pack.is_split = True  # perhaps by another process: try the items' own keys
 
 
+def mark_alone(
+    context: Context, layout: Layout, consumer: bytes, delivery: Delivery
+) -> Steps[Delivery | None]:
+    """Make a crash count for this item, which is in no pack. None if it is no longer this delivery's. As with
+    a claim, a copy that arrives after `close` does nothing."""
+    item = replace(delivery.item, policy=replace(delivery.item.policy, is_shared=False))
+    is_held = when(CreateRevision(delivery.key) > 0, Version(layout.consumers + consumer) == 1)
+    answer, _ = yield from steps.commit(context, is_held.then(Put(delivery.key, encode_item(item))))
+    return Delivery(delivery.key, item, None) if answer.succeeded else None
+
+
 def move_all(
     context: Context, pairs: Iterable[KeyValue], target: Callable[[KeyValue], Sequence[Operation]]
 ) -> Steps[int]:
@@ -289,7 +301,7 @@ def recover(context: Context, layout: Layout) -> Steps[None]:
         item = item_in(pair)
         if item is None:
             return [Put(layout.dead + name_in(pair.key), pair.value)]
-        return layout.after_failure(name_in(pair.key), item, CONSUMER_GONE, None)
+        return after_crash(layout, name_in(pair.key), item, Crashed(CONSUMER_GONE))
 
     owners, consumers = yield from steps.read(
         context, Range(layout.owners, prefix=True), Range(layout.consumers, prefix=True)

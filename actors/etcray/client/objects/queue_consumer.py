@@ -159,6 +159,10 @@ class Consumer:
                 purpose = self._layout.prefix, self._ttl
                 loans.add_spare(self._spares, SpareLease(purpose, lease.granted, lease.deadline))
 
+    def share_process(self) -> None:
+        """From now on, a crash counts for a claimed item only after `queue_calls.mark_alone`."""
+        self._policy = replace(self._policy, is_shared=True)
+
     def rewind(self) -> None:
         """Make the next `get` read from the head of the queue."""
         self._maintain_at = 0.0

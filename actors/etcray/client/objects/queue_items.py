@@ -21,9 +21,9 @@ Servers pay per key, so items put together share one: a *pack* `NAME+COUNT` belo
 holds COUNT items with consecutive names. A consumer that needs only some splits it first. Each ready pack has
 an empty key `packs/NAME+COUNT`, so that counting items does not list the queue.
 
-Items and records are JSON, in format 2. That adds to format 1 an item's `policy` and `traceback`, and a
-record's `due_ns` and `shared_by`. Consumers of format 1 share the queue, and drop those fields, so an item is
-right without them, and the keys have kept their number.
+Items and records are JSON, in format 2. That adds to format 1 an item's `policy`, `traceback` and
+`is_suspect`, and a record's `due_ns` and `shared_by`. Consumers of format 1 share the queue, and drop those
+fields, so an item is right without them, and the keys have kept their number.
 
 Every move compares the item's mod revision, so of two competing moves one wins, and a late copy does nothing.
 """
@@ -87,6 +87,8 @@ class Policy(msgspec.Struct, frozen=True, omit_defaults=True):
     result_ttl_ms: int = 86_400_000
     """0 means for ever."""
     retry_delay_ns: int = 0
+    is_shared: bool = False
+    """Whether a worker may have other items beside this one, so that a crash does not count for it."""
 
 
 def policy_of(result_ttl: float | None, retry_delay: float) -> Policy:
@@ -109,11 +111,13 @@ class Item(msgspec.Struct, frozen=True, omit_defaults=True):
     error: str = ""
     """Why the previous attempt failed."""
     interruptions: int = 0
-    """How often a `with` block was interrupted, and has released it."""
+    """How often an attempt was interrupted, and has released it."""
     policy: Policy = Policy()
     """That of the current delivery."""
     traceback: str = ""
     """Where the previous attempt failed, if it raised an exception."""
+    is_suspect: bool = False
+    """Whether it was present at a worker's crash. Workers then try it alone."""
 
     @property
     def size(self) -> int:

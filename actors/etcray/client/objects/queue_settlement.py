@@ -8,12 +8,15 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from etcray.client.core.requests import Put
+from etcray.client.objects.errors import PermanentError, is_permanent
 from etcray.client.objects.queue_items import SECOND_NS, Item, Layout, delay_ns, text_of, traceback_of
 
 RETRY_DELAY: Final = 1.0
 RETRY_SECONDS_MAX: Final = 60
 """The pause before an item's next attempt doubles up to this, or stays at a longer `retry_delay`."""
 JITTER_SHARE: Final = 0.25
+INTERRUPTIONS_MAX: Final = 20
+"""Further interruptions of an item count as failures: the cause may be a timeout."""
 
 
 class Done(NamedTuple):
@@ -40,17 +43,42 @@ class Interrupted(NamedTuple):
     delay: float = 0
 
 
-Ending = Done | Failed | Released | Interrupted
+class Crashed(NamedTuple):
+    """The item's process has died, or is broken. If another item may be the cause, this one is released as a
+    suspect. Otherwise it has failed."""
+
+    error: str
+    traceback: str = ""
+
+
+Ending = Done | Failed | Released | Interrupted | Crashed
 
 
 def failure_of(error: BaseException) -> Failed:
-    return Failed(text_of(error), traceback_of(error))
+    return Failed(text_of(error), traceback_of(error), is_final=is_permanent(error))
+
+
+def unstorable(error: BaseException) -> PermanentError:
+    """Another attempt would repeat the function's side effects, and return the same kind of value."""
+    cure = "the result cannot be stored, so return another value, such as the path of a file"
+    failure = PermanentError(f"{cure}. {text_of(error)}")
+    failure.__cause__ = error
+    return failure
+
+
+def after_crash(layout: Layout, name: bytes, item: Item, crash: Crashed) -> list[Put]:
+    """There is no pause, because the start of another process is one."""
+    if item.policy.is_shared:
+        return layout.after_release(name, replace(item, is_suspect=True))
+    return layout.after_failure(name, item, crash.error, None, crash.traceback)
 
 
 def settlement(layout: Layout, name: bytes, item: Item, end: Ending, now_ns: int, draw: float) -> list[Put]:
     """What takes the place of an active item's key. `draw` is a random number from 0 to 1."""
     if isinstance(end, Done):
         return layout.after_success(name, item, end.result)
+    if isinstance(end, Crashed):
+        return after_crash(layout, name, item, end)
     if isinstance(end, Interrupted):
         if item.interruptions >= end.times_max:
             return settlement(layout, name, item, end.failure, now_ns, draw)

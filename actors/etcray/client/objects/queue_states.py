@@ -140,6 +140,9 @@ class Hold(_Machine):
     def __init__(self, delivery: Delivery, holder: Holder | None = None) -> None:
         super().__init__(State.HELD)
         self.delivery, self.holder = delivery, holder
+        self.errors: list[BaseException] | None = None
+        """A worker collects here why the function's `with` block or `ack` has failed, and settles the item
+        itself: only it knows whether a stop or another item was the cause."""
 
     def note(self, event: Event) -> None:
         self._events[event] = None

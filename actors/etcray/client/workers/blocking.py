@@ -51,7 +51,8 @@ class Worker:
 
     def run(self) -> None:
         """Work until `stop`, SIGTERM or Ctrl-C, each of which stops the worker in order. An outage of the
-        store is waited out. Raises AccessDeniedError, and RuntimeError if too many functions hang."""
+        store is waited out. Raises AccessDeniedError, and BrokenProcessError if the process must be
+        replaced."""
         ended = self._start()
         with stopping_on_sigterm(self._ask_to_stop):
             try:

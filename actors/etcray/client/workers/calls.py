@@ -26,8 +26,10 @@ class Outcome(NamedTuple):
 
 
 def is_async(function: Any) -> bool:
+    """For a class, whether its instances are."""
     target = function.func if isinstance(function, partial) else function
-    return inspect.iscoroutinefunction(target) or inspect.iscoroutinefunction(type(target).__call__)
+    kind = target if isinstance(target, type) else type(target)
+    return inspect.iscoroutinefunction(target) or inspect.iscoroutinefunction(kind.__call__)
 
 
 def report(item_id: str, attempt: int, error: BaseException) -> None:
@@ -47,9 +49,19 @@ class SlotThread:
         self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         """Holds at most one call, and the end."""
         self._is_started = False
+        self._context: contextvars.Context | None = None
+
+    async def create(self, kind: Callable[[], Any]) -> Any:
+        """Later calls find what this sets up, in the thread and in context variables."""
+        outcome = await self.submit(lambda: (kind(), contextvars.copy_context()))
+        if outcome.error is not None:
+            raise outcome.error
+        instance, self._context = outcome.result
+        return instance
 
     def submit(self, function: Callable[[], Any]) -> asyncio.Future[Outcome]:
-        loop, context = asyncio.get_running_loop(), contextvars.copy_context()
+        loop = asyncio.get_running_loop()
+        context = contextvars.copy_context() if self._context is None else self._context.copy()
         future: asyncio.Future[Outcome] = loop.create_future()
 
         def call() -> None:

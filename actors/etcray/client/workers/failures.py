@@ -9,10 +9,12 @@ from contextlib import suppress
 from traceback import walk_tb
 from typing import Final
 
-from etcray.client.objects.errors import BrokenProcessError, PermanentError
+from etcray.client.objects.errors import BrokenProcessError
+from etcray.client.objects.errors import is_permanent as is_permanent
 
 _FATAL_CUDA_ERROR: Final = re.compile(
-    r"(CUDA (driver )?error|Triton Error \[CUDA\]): (device-side assert|an illegal (memory access|instruction)"
+    r"(CUDA (driver )?error|Triton Error \[CUDA\]): (device-side assert"
+    r"|an illegal (memory access|instruction)"
     r"|misaligned address|unspecified launch failure|the launch timed out|uncorrectable (ECC|NVLink) error"
     r"|hardware stack error|invalid program counter|operation not supported on global/shared address space)"
 )
@@ -24,13 +26,6 @@ _MAY_BE_SUSPENDED: Final = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect
 def breaks_process(error: BaseException) -> bool:
     """Whether `error`, or one that led to it, says that the process is unusable."""
     return any(isinstance(one, BrokenProcessError) or _is_fatal_in_cuda(one) for one in _chain(error))
-
-
-def is_permanent(error: BaseException) -> bool:
-    """Whether the function has asked for no retry, also from a task of a TaskGroup."""
-    if isinstance(error, BaseExceptionGroup):
-        return error.subgroup(PermanentError) is not None
-    return isinstance(error, PermanentError)
 
 
 def free_frames(error: BaseException) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import math
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -24,22 +25,29 @@ from etcray.client.generated.caller import Caller
 from etcray.client.generated.client import Client
 from etcray.client.generated.message import Message
 from etcray.client.generated.queue import Queue
-from etcray.client.objects import rate_limits
-from etcray.client.objects.errors import FencedError, RateLimitedError
+from etcray.client.objects import queue_calls, rate_limits
+from etcray.client.objects.errors import BrokenProcessError, FencedError, RateLimitedError
 from etcray.client.objects.queue_items import FAILED_ACK, new_item, text_of
 from etcray.client.objects.queue_settlement import (
+    INTERRUPTIONS_MAX,
+    Crashed,
     Done,
     Ending,
+    Failed,
+    Interrupted,
     failure_of,
+    unstorable,
 )
 from etcray.client.objects.queue_states import (
     ATTEMPTED,
     FINISHED,
     Event,
+    Hold,
     State,
 )
 from etcray.client.workers import calls
 from etcray.client.workers.calls import Call, Outcome, SlotThread
+from etcray.client.workers.failures import breaks_process, free_frames
 from etcray.client.workers.signals import stopping_on_sigterm
 
 T = TypeVar("T")
@@ -52,10 +60,12 @@ CHECK_SECONDS: Final = 0.5
 """How often the worker asks whether its running items are still its own."""
 TURN_SECONDS_MAX: Final = 0.25
 """An item whose turn at the rate is further away returns to the queue."""
-OVERRUN_SECONDS: Final = 2.0
-"""A function that was told to stop at its time limit keeps its slot for this long."""
-ABANDONED_MAX: Final = 32
-"""With more such functions than this, or than its concurrency, the worker ends, so that it is replaced."""
+HANG_SECONDS: Final = 300.0
+"""A worker ends if it can start nothing because of calls that are this far beyond their time limit."""
+STOP_NOTICE_SECONDS: Final = 0.25
+"""A failure waits so long for a stop, because a signal to the group may reach a child process first."""
+SETTLING_MAX: Final = 32
+"""The items of one slot that have ended, and are not settled yet."""
 CLOSE_SECONDS: Final = 5.0
 """How long a stopping worker waits for the store, to settle its items and again to release the others."""
 
@@ -66,6 +76,10 @@ def _twin(kind: type[AClient], client: AsyncCaller | Caller) -> AClient:
     twin = kind(*arguments)  # type: ignore[misc]
     twin.__setstate__(state)  # type: ignore[arg-type]
     return twin
+
+
+async def _first_of(*futures: asyncio.Future[Any], timeout: float | None = None) -> None:
+    await asyncio.wait(futures, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
 
 
 class AsyncWorker:
@@ -111,10 +125,14 @@ class AsyncWorker:
         self._time_limit = expiry.ttl_ms(time_limit, "time_limit") / 1000 or None
         self._limit = None if rate is None else rate_limits.Limit(queue._layout.throttle, rate, per)
         self._work: asyncio.Task[None] | None = None
+        self._hang_seconds = HANG_SECONDS
+        self._threads: list[SlotThread] = []
+        """For the first slots, in the place of new ones."""
 
     async def run(self) -> None:
         """Work until `stop`, SIGTERM or a cancellation, each of which stops the worker in order. An outage of
-        the store is waited out. Raises AccessDeniedError, and RuntimeError if too many functions hang."""
+        the store is waited out. Raises AccessDeniedError, and BrokenProcessError if the process must be
+        replaced."""
         work, loop = self._start(), asyncio.get_running_loop()
         with stopping_on_sigterm(partial(loop.call_soon_threadsafe, self._stopping.set)):
             try:
@@ -154,12 +172,17 @@ class AsyncWorker:
         self._clients = _twin(AsyncClient, client), _twin(Client, client)
         self._queue: AsyncQueue[Any] = AsyncQueue(self._clients[0], *arguments)
         self._queue._layout.on_last_failure = self._given._layout.on_last_failure
+        self._queue._consumer.share_process()
         self._blocking_queue: Queue[Any] = Queue(self._clients[1], *arguments)
         self._stopping = asyncio.Event()
         self._running: dict[asyncio.Task[Any], Call] = {}
         """By slot."""
         self._settling: set[asyncio.Task[None]] = set()
-        self._abandoned: set[asyncio.Task[Outcome]] = set()
+        self._stop_seen = asyncio.create_task(self._stopping.wait())
+        self._broken: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        """Why the process must be replaced."""
+        self._no_suspect = asyncio.Event()
+        self._no_suspect.set()
         self._one_at_a_time, self._admissions_owed = asyncio.Lock(), 0
         """After a refusal by the rate, the slots take turns until so many items were admitted."""
         self._reported_at = -math.inf
@@ -168,7 +191,7 @@ class AsyncWorker:
 
     async def _do_work(self) -> None:
         slots = [asyncio.create_task(self._slot()) for _ in range(self._concurrency)]
-        others = [asyncio.create_task(self._stopping.wait()), asyncio.create_task(self._check_running())]
+        others = [self._stop_seen, asyncio.create_task(self._check_running())]
         try:
             done, _ = await asyncio.wait([*slots, *others], return_when=asyncio.FIRST_COMPLETED)
             for task in done:
@@ -179,6 +202,14 @@ class AsyncWorker:
         finally:
             self._stopping.set()
             await self._wind_down(slots, others)
+        if self._broken.done():
+            raise BrokenProcessError(f"restart this worker's process: {self._broken.result()}")
+
+    def _break(self, reason: str) -> None:
+        if not self._broken.done():
+            logger.error("the worker of the queue %r needs a new process: %s", self._queue.name, reason)
+            self._broken.set_result(reason)
+            self._stopping.set()
 
     async def _wind_down(self, slots: list[asyncio.Task[None]], others: list[asyncio.Task[Any]]) -> None:
         for slot in slots:
@@ -205,87 +236,123 @@ class AsyncWorker:
     # --- one slot ---------------------------------------------------------------------------------
 
     async def _slot(self) -> None:
-        """An item is settled while the slot takes and runs the next."""
-        slot, thread = asyncio.current_task(), SlotThread()
-        assert slot is not None, "a slot is a task"
-        settling: asyncio.Task[None] | None = None
+        """An item is settled while the slot takes and runs the next, unless it is a suspect."""
+        thread = self._threads.pop() if self._threads else SlotThread()
+        settling: deque[asyncio.Task[None]] = deque()
         try:
             while not self._stopping.is_set():
                 message = await self._next_message()
                 if self._stopping.is_set():
                     return  # `close` releases it
-                if self._is_async:
-                    call = Call(self._function, message, None)
-                else:
-                    blocking: Message[Any] = Message(self._blocking_queue, message.hold.delivery)
-                    blocking.hold = message.hold
-                    call = Call(self._function, blocking, thread)
-                self._running[slot] = call
-                try:
-                    await asyncio.wait([call.task], timeout=self._time_limit)
-                    earlier, settling = settling, self._end(call)
-                    if not call.task.done() and not await self._outlast(call):
-                        thread.close()
-                        thread = SlotThread()
-                finally:
-                    if not call.task.done():
-                        call.stop()
-                    del self._running[slot]
-                if earlier is not None:
-                    await asyncio.shield(earlier)
+                settling.append(await self._attempt(message, thread))
+                if message.hold.delivery.item.is_suspect:
+                    await asyncio.shield(settling.pop())
+                    self._no_suspect.set()
+                while settling and (settling[0].done() or len(settling) >= SETTLING_MAX):
+                    await asyncio.shield(settling.popleft())
         finally:
             thread.close()
 
-    def _end(self, call: Call) -> asyncio.Task[None]:
-        """Begin to settle the item, unless the function has done that, or the item was taken away."""
+    async def _attempt(self, message: AsyncMessage[Any], thread: SlotThread) -> asyncio.Task[None]:
+        """Returns the task that settles the item, once the function has ended or the worker stops."""
+        slot, hold = asyncio.current_task(), message.hold
+        assert slot is not None, "a slot is a task"
+        hold.errors = []
+        if self._is_async:
+            call = Call(self._function, message, None)
+        else:
+            blocking: Message[Any] = Message(self._blocking_queue, hold.delivery)
+            blocking.hold = hold
+            call = Call(self._function, blocking, thread)
+        self._running[slot] = call
+        try:
+            await _first_of(call.task, self._broken, timeout=self._time_limit)
+            has_ended = call.task.done()
+            settling = asyncio.create_task(self._settle(message, *self._ending(call)))
+            self._settling.add(settling)
+            settling.add_done_callback(self._settling.discard)
+            if not has_ended:
+                await self._outlast(call)
+            return settling
+        finally:
+            if not call.task.done():
+                call.stop()
+            del self._running[slot]
+
+    async def _outlast(self, call: Call) -> None:
+        """A call beyond its time limit keeps its slot, because it keeps its memory."""
+        await _first_of(call.task, self._stop_seen, timeout=CHECK_SECONDS)
+        if not (call.task.done() or self._stopping.is_set()):
+            logger.warning("%s runs on beyond its time limit, and keeps its slot", call.message.id)
+            await _first_of(call.task, self._stop_seen)
+        if call.task.done() and (error := call.outcome().error) is not None:
+            self._failure(error)
+
+    def _failure(self, error: BaseException) -> Failed | Crashed:
+        """Frees what the error holds, so that the next call has that memory."""
+        failure, is_broken = failure_of(error), breaks_process(error)
+        free_frames(error)
+        if is_broken:
+            self._break(failure.error)
+        return Crashed(failure.error, failure.traceback) if is_broken else failure
+
+    def _ending(self, call: Call) -> tuple[Ending, bool]:
+        """How the attempt has ended, and whether a stop may be the cause. A function of etcray's own may
+        return an `Ending`."""
         message, is_gone = call.message, call.is_stopped
-        if not call.task.done() or call.seconds > (self._time_limit or math.inf):
-            outcome = Outcome(error=TimeoutError(f"it ran for longer than {self._time_limit:g} s"))
+        result, raised = call.outcome() if call.task.done() else Outcome()
+        noted, message.hold.errors = message.hold.errors or [], None
+        noted = [] if message.hold.state in FINISHED else noted
+        errors = [one for one in (*noted, raised) if one is not None]
+        may_be_stop = bool(errors)
+        if not call.task.done() and self._broken.done():
             call.stop()
-        elif (outcome := call.outcome()).error is None and message.hold.state in ATTEMPTED:
-            outcome = Outcome(error=RuntimeError(FAILED_ACK))
-        elif isinstance(outcome.result, GeneratorType | AsyncGeneratorType):
-            outcome = Outcome(error=TypeError("the function returned a generator, which does not run it"))
-        if outcome.error is not None and not is_gone:
-            calls.report(message.id, message.attempt, outcome.error)
-        task = asyncio.create_task(self._settle(message, outcome))
-        self._settling.add(task)
-        task.add_done_callback(self._settling.discard)
-        return task
+            return Crashed(self._broken.result()), False
+        if not call.task.done() or call.seconds > (self._time_limit or math.inf):
+            errors.insert(0, TimeoutError(f"it ran for longer than {self._time_limit:g} s"))
+            may_be_stop = False
+            call.stop()
+        elif not errors:
+            if message.hold.state in ATTEMPTED:
+                errors.append(RuntimeError(FAILED_ACK))
+            elif isinstance(result, GeneratorType | AsyncGeneratorType):
+                errors.append(TypeError("the function returned a generator, which does not run it"))
+            elif isinstance(result, Ending):
+                return result, False
+            elif not self._store_results or message.hold.state in FINISHED:
+                return Done(), False
+            else:
+                try:
+                    return Done(new_item(result, self._queue._codec)), False
+                except KeyboardInterrupt:
+                    raise
+                except BaseException as error:
+                    errors.append(unstorable(error))
+        if not is_gone:
+            calls.report(message.id, message.attempt, errors[0])
+        ends = [self._failure(one) for one in errors]
+        return next((one for one in ends if isinstance(one, Crashed)), ends[0]), may_be_stop
 
-    async def _outlast(self, call: Call) -> bool:
-        """Whether a function ends soon after its time limit."""
-        await asyncio.wait([call.task], timeout=OVERRUN_SECONDS)
-        if call.task.done():
-            return True
-        logger.warning(
-            "the function goes on with %s beyond its time limit, outside its slot", call.message.id
-        )
-        self._abandoned.add(call.task)
-        call.task.add_done_callback(self._abandoned.discard)
-        if len(self._abandoned) > max(ABANDONED_MAX, self._concurrency):
-            raise RuntimeError(
-                f"{len(self._abandoned)} calls hang beyond their time limit: restart the process"
-            )
-        return False
-
-    async def _settle(self, message: AsyncMessage[Any] | Message[Any], outcome: Outcome) -> None:
-        """A function of etcray's own may return an `Ending`."""
+    async def _settle(self, message: AsyncMessage[Any], end: Ending, may_be_stop: bool) -> None:
+        """Unless the function has done that, or the item was taken away."""
+        if may_be_stop and isinstance(end, Failed):
+            await _first_of(self._stop_seen, timeout=STOP_NOTICE_SECONDS)
+            if self._broken.done():
+                end = Crashed(end.error, end.traceback)
+            elif self._stopping.is_set():
+                end = Interrupted(end, INTERRUPTIONS_MAX)
         if message.hold.state in FINISHED:
             return
-        end, (result, error) = partial(self._queue._end, message.hold), outcome
+        finish = partial(self._queue._end, message.hold)
+        # Waiting for room for a result would stop the work that frees room.
+        has_result = isinstance(end, Done) and end.result is not None
         try:
-            if error is None:
-                try:
-                    if not isinstance(result, Ending):
-                        result = Done(new_item(result, self._queue._codec) if self._store_results else None)
-                    # Waiting for room for a result would stop the work that frees room.
-                    has_result = isinstance(result, Done) and result.result is not None
-                    await self._despite_outages(partial(end, result), needs_room=has_result)
-                except (InvalidRequestError, ExhaustedError) as refusal:
-                    calls.report(message.id, message.attempt, error := refusal)
-            if error is not None:
-                await self._despite_outages(partial(end, failure_of(error)))
+            try:
+                await self._despite_outages(partial(finish, end), needs_room=has_result)
+            except (InvalidRequestError, ExhaustedError) as refusal:
+                calls.report(message.id, message.attempt, refusal)
+                error = refusal if isinstance(refusal, ExhaustedError) else unstorable(refusal)
+                await self._despite_outages(partial(finish, failure_of(error)))
         except FencedError:
             logger.info("attempt %d of %s was cancelled or taken over", message.attempt, message.id)
 
@@ -293,6 +360,7 @@ class AsyncWorker:
 
     async def _next_message(self) -> AsyncMessage[Any]:
         while True:
+            await self._no_suspect.wait()
             if self._admissions_owed:
                 async with self._one_at_a_time:
                     message = await self._admitted_message()
@@ -302,23 +370,50 @@ class AsyncWorker:
                 return message
 
     async def _admitted_message(self) -> AsyncMessage[Any] | None:
-        """The item comes first, because turns that were saved up in an empty queue would start together."""
+        """The item comes first, because turns that were saved up in an empty queue would start together. The
+        slot that gets a suspect must set `_no_suspect` again."""
+        message = await self._despite_outages(self._queue.get)
+        if message is None:
+            return None
+        pause = None
+        if self._no_suspect.is_set() and message.hold.delivery.item.is_suspect:
+            self._no_suspect.clear()
+            if await self._isolate(message.hold) and (pause := await self._pause_for_rate()) is None:
+                return message
+            self._no_suspect.set()
+        elif self._no_suspect.is_set():
+            pause = await self._pause_for_rate()
+            if pause is None and self._no_suspect.is_set():
+                return message
+        with suppress(FencedError):
+            await self._despite_outages(message.release)
+        await asyncio.sleep(pause or 0)
+        return None
+
+    async def _isolate(self, hold: Hold) -> bool:
+        """Wait until the worker's other items are settled. Returns whether the suspect is still its own."""
+        while others := [*(call.task for call in self._running.values()), *self._settling]:
+            await asyncio.wait(others)
+        queue, holder = self._queue, hold.holder
+        assert holder is not None, "this process has claimed the item"
+        mark = partial(queue_calls.mark_alone, queue._context, queue._layout, holder.name, hold.delivery)
+        alone = await self._despite_outages(lambda: queue._run(mark()))
+        hold.delivery = alone or hold.delivery
+        return alone is not None
+
+    async def _pause_for_rate(self) -> float | None:
+        """None if an item may start now."""
         queue, limit = self._queue, self._limit
-        message = await self._despite_outages(queue.get)
-        if message is None or limit is None:
-            return message
+        if limit is None:
+            return None
         try:
             await self._despite_outages(
                 lambda: queue._run(rate_limits.acquire(queue._context, limit, "", 1, TURN_SECONDS_MAX))
             )
         except RateLimitedError as refusal:
-            self._admissions_owed, seconds = self._concurrency, refusal.retry_after
-        else:
-            self._admissions_owed = max(0, self._admissions_owed - 1)
-            return message
-        with suppress(FencedError):
-            await self._despite_outages(message.release)
-        await asyncio.sleep(seconds - TURN_SECONDS_MAX / 2)
+            self._admissions_owed = self._concurrency
+            return refusal.retry_after - TURN_SECONDS_MAX / 2
+        self._admissions_owed = max(0, self._admissions_owed - 1)
         return None
 
     async def _despite_outages(self, ask: Callable[[], Awaitable[T]], *, needs_room: bool = False) -> T:
@@ -339,11 +434,18 @@ class AsyncWorker:
                     )
             await asyncio.sleep(OUTAGE_PAUSE_SECONDS)
 
+    def _check_hanging(self) -> None:
+        overdue = time.monotonic() - (self._time_limit or math.inf) - self._hang_seconds
+        is_blocked = len(self._running) == self._concurrency or not self._no_suspect.is_set()
+        if is_blocked and self._running and all(call.began < overdue for call in self._running.values()):
+            self._break("calls hang beyond their time limit, and no other item can start")
+
     async def _check_running(self) -> None:
         """Stop the functions whose items were cancelled, or have returned to the queue."""
         queue = self._queue
         while True:
             await asyncio.sleep(CHECK_SECONDS)
+            self._check_hanging()
             older = [
                 call for call in self._running.values() if call.began < time.monotonic() - CHECK_SECONDS / 2
             ]

@@ -19,13 +19,12 @@ from etcray.client.workers.worker import CLOSE_SECONDS
 from etcray.errors import ClusterNotFoundError
 from etcray.maps.errors import MapError, warn
 from etcray.maps.options import is_worker_class
-from etcray.maps.workers import causes, host, printing
+from etcray.maps.workers import causes, host, printing, shortage
 from etcray.maps.workers.pool import RESIZE_SECONDS, RayAccess, capacity, needed_by
 
 INLINE_BYTES_MAX: Final = 90 * 1024
 """Ray would put a larger argument into its object store, and not keep it there for a restart."""
 POLL_SECONDS: Final = 0.5
-SLOW_START_SECONDS: Final = 30.0
 STOP_MARGIN_SECONDS: Final = 2 * CLOSE_SECONDS + 5
 """An actor that has not stopped so long after its grace is killed."""
 LOSSES_PER_WORKER_MAX: Final = 10
@@ -48,7 +47,9 @@ class Workers:
         self._actors: dict[Any, Any] = {}
         """Each with its open question. An actor has one at a time, which waits while it restarts."""
         self._loading: set[Any] = set()
-        self._warn_at = time.monotonic() + SLOW_START_SECONDS
+        self._placements: dict[Any, Any] = {}
+        """For each loading actor, a question that it answers as soon as it has its resources."""
+        self._warn_at = time.monotonic() + shortage.PATIENCE_SECONDS
         self._is_stopping = False
         self._lock = threading.Lock()
 
@@ -97,6 +98,7 @@ class Workers:
             for _ in range(count):
                 one = self._kind.remote(self._program, self._name, output_id, self._is_strict)
                 self._loading.add(one)
+                self._placements[one] = one.__ray_ready__.remote()
                 self._actors[one] = one.loaded.options(max_task_retries=0).remote()
 
     def _answers(self, seconds: float = 0, *, begins: bool = True) -> dict[Any, Any]:
@@ -112,19 +114,25 @@ class Workers:
                     answers[one] = error
                 self._actors[one] = None
                 self._loading.discard(one)
+                self._placements.pop(one, None)
             for one, question in self._actors.items():
                 if begins and question is None:
                     self._actors[one] = one.begin.remote()
         if begins and len(self._loading) < len(self._actors):  # Work goes on, however slow the others are.
-            self._warn_at = time.monotonic() + SLOW_START_SECONDS
+            self._warn_at = time.monotonic() + shortage.PATIENCE_SECONDS
         elif self._loading and time.monotonic() > self._warn_at:
             self._warn_at = math.inf
-            warn(
-                f"{len(self._loading)} of {len(self._actors)} workers of {self._name!r} have not started "
-                "yet: they are loading, or Ray lacks free resources (by default, one CPU for each)",
-                stacklevel=4,
-            )
+            warn(self._why_not_started(), stacklevel=4)
         return answers
+
+    def _why_not_started(self) -> str:
+        count, reason = len(self._loading), "loading"
+        with self._lock, self._access.calls() as ray:
+            questions = [*self._placements.values()]
+            if waiting := ray.wait(questions, num_returns=len(questions), timeout=0)[1]:
+                options = {key: one for key, one in self._access.options.items() if one is not None}
+                count, reason = len(waiting), shortage.reason_for_waiting(ray, needed_by(options))
+        return f"{count} of {len(self._actors)} workers of {self._name!r} have not started yet: {reason}"
 
     def _check(self, reported: dict[Any, str]) -> None:
         for one, answer in self._answers().items():

@@ -1,4 +1,4 @@
-"""The actor of `Cluster.start_workers`. If its worker fails, it exits, so that Ray restarts it."""
+"""The actor of `Cluster.start_workers`. If its worker ends with an error, it exits to be replaced."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import threading
 import time
 import traceback
 from concurrent.futures import Future
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import Any, Final
 
 import ray
@@ -18,7 +18,9 @@ from ray import cloudpickle
 from etcray.client import AsyncQueue, AsyncWorker, Queue
 from etcray.client.core.leases import logger
 from etcray.client.core.threads import start_thread
+from etcray.client.objects.errors import BrokenProcessError
 from etcray.client.objects.queue_settlement import Released
+from etcray.client.workers.calls import SlotThread, is_async
 from etcray.maps.errors import MapError
 from etcray.maps.identity import sources
 from etcray.maps.options import is_worker_class
@@ -26,6 +28,8 @@ from etcray.maps.workers import actor, causes, printing
 
 RESTART_PAUSE_SECONDS: Final = 3.0
 """Slows down a failure that repeats, and lets the driver ask for its reason."""
+HANG_SECONDS: Final = 2.0
+"""Replaces the worker's own limit, because a new actor is cheaper than waiting."""
 
 
 def packed(function: Any, queue: Queue[Any] | AsyncQueue[Any], options: dict[str, Any]) -> bytes:
@@ -81,25 +85,37 @@ class WorkerHost:
         self._loaded.set()
         self._ended.set()
         self._begun.wait()
-        time.sleep(RESTART_PAUSE_SECONDS)
+        if self._failure is not None:
+            time.sleep(RESTART_PAUSE_SECONDS)
         if not self._stopping.done():
             os._exit(1)
 
     async def _work(self, program: bytes) -> None:
-        """A class is created on the worker's loop, so that it can keep a client that belongs to that loop."""
+        """A class is created in the thread that calls it. If several do, that is on the worker's loop."""
         manifest, function, queue, options = cloudpickle.loads(program)
         sources.verify(manifest)
-        function = function() if is_worker_class(function) else function
+        thread = SlotThread()
+        if is_worker_class(function):
+            has_thread = options.get("concurrency", 1) == 1 and not is_async(function)
+            function = await thread.create(function) if has_thread else function()
 
-        def verified(message: Any) -> Any:
+        def refusal() -> Released | None:
             try:
                 sources.verify(manifest)
             except MapError as error:  # The run is at fault, not the item.
                 self._failure = actor.Stopped(error)
                 return Released(RESTART_PAUSE_SECONDS)
-            return function(message)
+            return None
 
-        worker = AsyncWorker(queue, verified if self._is_strict else function, **options)
+        def verified(message: Any) -> Any:
+            return refusal() or function(message)
+
+        async def verified_async(message: Any) -> Any:
+            return refusal() or await function(message)
+
+        strict = verified_async if is_async(function) else verified
+        worker = AsyncWorker(queue, strict if self._is_strict else function, **options)
+        worker._threads, worker._hang_seconds = [thread], HANG_SECONDS
         if not self._is_restarted and inspect.isawaitable(answer := queue.stats()):  # tests the access
             await answer
         self._loaded.set()
@@ -108,6 +124,7 @@ class WorkerHost:
             running = asyncio.create_task(worker.run())
             ends: list[asyncio.Future[Any]] = [running, asyncio.wrap_future(self._stopping)]
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            await asyncio.gather(
-                running, worker.stop(self._stopping.result() if self._stopping.done() else None)
-            )
+            with suppress(BrokenProcessError):  # It counts as a crash, which does not end a drain.
+                await asyncio.gather(
+                    running, worker.stop(self._stopping.result() if self._stopping.done() else None)
+                )
