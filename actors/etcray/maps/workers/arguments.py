@@ -44,6 +44,8 @@ class _Pickler(_RayPickler):  # type: ignore[misc]
         if pickling.is_dynamic(thing) if isinstance(thing, type) else ray_private.is_reference(thing):
             self.attached.append(thing)
             return _attached, (len(self.attached) - 1,)
+        if pickling.is_tensor_view(thing):
+            return pickling.reduced_copy(thing)
         return super().reducer_override(thing)
 
 
