@@ -9,6 +9,7 @@ import collections
 import contextlib
 import copy
 import datetime
+import decimal
 import json
 import pickle
 import random
@@ -104,6 +105,12 @@ def test_items_that_only_pickle_can_hold_are_sent():
 def is_documented_conversion(value, read):
     """Whether `read` is `value` after nothing but the conversions that the manual lists for JSON."""
     kind = type(value)
+    if kind in (Box, values.Level):
+        return is_documented_conversion(vars(value) if kind is Box else value.value, read)
+    if kind in (datetime.date, datetime.datetime):
+        return type(read) is str and kind.fromisoformat(read) == value
+    if kind is decimal.Decimal:
+        return read == str(value)
     if kind is numpy.ndarray or isinstance(value, numpy.generic):
         return value.dtype.kind in "biufUO" and is_documented_conversion(value.tolist(), read)
     if kind in (list, tuple):
@@ -183,6 +190,8 @@ def is_same_data(value, read):
         return len(value) == len(read) and all(map(is_same_data, value, read))
     if value is None or read is None:
         return read is None and (value is None or pandas.isna(value))
+    if isinstance(value, datetime.date | decimal.Decimal) and type(read) is str:  # beside a huge integer
+        return is_documented_conversion(value, read)
     return value == read or (value != value and read != read)
 
 
@@ -287,13 +296,16 @@ def test_a_result_that_no_codec_reads_back_is_refused_without_naming_one(value, 
 
 
 @pytest.mark.long(part="ray-libraries")
-def test_a_row_of_a_tensor_is_stored_without_its_batch():
+def test_a_row_of_a_tensor_is_sent_and_stored_without_its_batch():
     torch = pytest.importorskip("torch")
     batch = torch.arange(256 * 384.0).reshape(256, 384)
     for view in (batch[7], batch[:, 3], (batch.clone().requires_grad_() * 2)[1], batch.bfloat16()[2]):
         assert len(encoding.encode({"row": view}, "pickle", {})) < 2 * 384 * 4
         read = read_back({"row": view}, "pickle")["row"]
         assert (read.equal(view), read.dtype, read.requires_grad) == (True, view.dtype, view.requires_grad)
+        sent = arguments.unpack(arguments.Packer().pack({"row": view}))["row"]
+        assert (sent.equal(view), sent.requires_grad) == (True, view.requires_grad)
+        assert sent.untyped_storage().nbytes() == view.nbytes
         assert read_back(view, "json") == view.tolist()
         (row,) = through_files([{"row": view}], "json").values()
         assert (row["row"].equal(view), row["row"].dtype, row["row"].requires_grad) == (

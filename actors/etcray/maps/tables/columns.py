@@ -81,7 +81,7 @@ class Builder:
         unchanged then."""
         try:
             kind, plain = self._converter.result(value)
-        except values.MisfitError as error:
+        except Exception as error:  # a MisfitError, or whatever the value's own methods raise
             advice = 'convert it, or use codec="pickle", with on_change="keep" for the results so far'
             raise CodecError(Code.INVALID_ARGUMENT, f"{error}: {advice}") from None
         if (size := len(item_id) + self._converter.size) > RESULT_BYTES_MAX:

@@ -118,8 +118,6 @@ class Converter:
             if self._codec == "json":
                 converted = _converted(value)
                 return self._cell(converted, depth + (type(converted) not in (list, dict)))
-        if hasattr(kind, "model_dump"):
-            raise MisfitError(f'has the model {kind.__name__} instead of its model_dump(mode="json")')
         raise MisfitError(f"has a {kind.__name__} that no column can hold: {value!r:.60}")
 
     def _list(self, values: list[Any], depth: int) -> Cell:
@@ -272,7 +270,7 @@ def _converted(value: Any) -> Any:
         return None
     if isinstance(value, dt.datetime) and (value.fold or value.tzinfo not in (None, dt.UTC)):
         return (value.astimezone(dt.UTC) if value.tzinfo else value).replace(fold=0)
-    return json_values.from_array(value)
+    return json_values.converted(value)
 
 
 def restored(kind: Type, plain: Any, decode: Callable[[bytes], Any]) -> Any:
