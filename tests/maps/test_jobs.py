@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import gc
 import itertools
 import json
 import math
@@ -29,7 +30,7 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray.cli.main import app
-from etcray.client import CodecError, CompactedError, ExhaustedError
+from etcray.client import CodecError, CompactedError, ExhaustedError, PermanentError
 from etcray.config.option_table import LaunchOptions
 from etcray.launching.inspection.claiming import claim_name
 from etcray.launching.launch import first_facts
@@ -557,3 +558,41 @@ def test_a_rerun_waits_for_the_workers_of_a_killed_launcher(tmp_path, monkeypatc
     ):
         claim_name(first_facts(LaunchOptions(name="killed")), ExitStack(), print)
         assert worker.poll() == 0
+
+
+class Unreadable:
+    def __getattr__(self, name):
+        raise OSError(name)
+
+    def __reduce__(self):
+        raise OSError("no pickle")
+
+
+@pytest.mark.parametrize("has_storage", [False, True])
+@pytest.mark.parametrize("batch_size", [None, 3])
+def test_a_final_failure_is_not_retried_and_keeps_no_data(jobs, tmp_path, has_storage, batch_size):
+    alive, calls = weakref.WeakSet(), Counter()
+
+    def work(argument):
+        assert not alive
+        items, data = argument if batch_size else [argument], Recorded()
+        alive.add(data)
+        calls.update(items if len(items) == 1 else ())
+        for name, kind in (("permanent", PermanentError), ("retried", MemoryError)):
+            if name in items:
+                error = kind()  # This variable and the traceback form a cycle.
+                raise error
+        results = [Unreadable() if item == "unstorable" else item for item in items]
+        return results if batch_size else results[0]
+
+    options = {"storage": tmp_path if has_storage else None, "batch_size": batch_size, "on_error": "collect"}
+    options |= {"retry_exceptions": True, "retry_delay": 0, "retries": 2, "version": 1}
+    gc.disable()
+    try:
+        results = jobs.map(work, ["retried", "permanent", "unstorable", 1, 2], name="j", **options)
+    finally:
+        gc.enable()
+    assert [type(error.__cause__) for error in results[:3]] == [MemoryError, PermanentError, CodecError]
+    assert "convert it" in str(results[2])
+    assert results[3:] == [1, 2]
+    assert (calls["retried"], calls["permanent"], calls["unstorable"]) == (3, 1, 1)

@@ -25,9 +25,11 @@ from hypothesis import strategies as st
 
 from etcray.maps import MapChangedError, MapError
 from etcray.maps.running import workers
+from etcray.maps.workers import shortage
 from etcray.support.processes import wait_until_gone
 from etcray_bench.etcd import free_ports
 from etcray_bench.programs import kills, maps, queues, waiters
+from tests import bad_items
 from tests.maps import values
 from tests.waiting import wait_for
 
@@ -121,6 +123,59 @@ def test_a_killed_driver_goes_on_from_its_moved_folder_alone(cluster, tmp_path):
 def test_an_item_that_crashes_its_worker_uses_up_its_retries(cluster):
     with pytest.raises(MapError, match=r"(?s)item 2 .*lost 2 times"):
         cluster.map(lambda n: os._exit(1) if n == 2 else n, range(3), name="crash", retries=1, max_tasks=1)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_stop_uses_no_retry_and_a_broken_process_reports_its_error(cluster, tmp_path, is_async):
+    def plain(item):
+        if item == "breaks":
+            raise RuntimeError("CUDA error: device-side assert triggered")
+        if not (tmp_path / "stopped").exists():
+            (tmp_path / "stopped").touch()
+            os.kill(os.getpid(), signal.SIGTERM)
+            time.sleep(60)
+        return item
+
+    async def awaited(item):
+        return plain(item)
+
+    options = {"name": f"stop-{is_async}", "retries": 0, "max_tasks": 1, "on_error": "collect", "version": 1}
+    function, own = (awaited, {"concurrency": 1}) if is_async else (plain, {})
+    stopped, broken = cluster.map(function, ["stopped", "breaks"], **options, **own)
+    assert stopped == "stopped"
+    assert "in plain" in str(broken)
+    assert "device-side assert" in str(broken.__cause__)
+
+
+@pytest.mark.parametrize(("seed", "has_actors"), [(0, True), (1, False)])
+def test_exactly_the_bad_items_fail(cluster, seed, has_actors):
+    items, model = bad_items.mixed(seed), bad_items.Model
+    options = {"retries": 0, "timeout": bad_items.TIME_LIMIT, "max_tasks": 1, "on_error": "collect"}
+    function = model if has_actors else model()
+    results = cluster.map(function, items, name=f"bad-{seed}", version=1, **options)
+    assert [None if isinstance(one, MapError) else one for one in results] == bad_items.expected(items)
+
+
+def test_a_job_says_what_it_waits_for_and_a_slow_one_says_nothing(cluster, tmp_path, monkeypatch, capsys):
+    def hold(_):
+        (tmp_path / "started").touch()
+        while not (tmp_path / "released").exists():
+            time.sleep(0.05)
+
+    printed = []
+    options = {"version": 1, "progress": False, "ray_options": {"num_cpus": ray.cluster_resources()["CPU"]}}
+    with ThreadPoolExecutor() as threads:
+        try:
+            slow = threads.submit(cluster.map, hold, [0], name="holding", **options)
+            wait_for((tmp_path / "started").exists)
+            monkeypatch.setattr(shortage, "PATIENCE_SECONDS", 1)
+            waiting = threads.submit(cluster.map, abs, [-1], name="waiting", **options)
+            wait_for(lambda: printed.append(capsys.readouterr().err) or "'waiting'" in "".join(printed))
+        finally:
+            (tmp_path / "released").touch()
+    assert (slow.result(), waiting.result()) == ([None], [1])
+    assert re.search(r"map 'waiting': waiting for .*CPU", "".join(printed))
+    assert "'holding'" not in "".join(printed)
 
 
 def test_a_model_is_loaded_once_for_each_worker(cluster):

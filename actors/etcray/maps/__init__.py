@@ -6,13 +6,16 @@ What it promises
   exist yet, or with `storage` in a file by the driver.
 - With `storage`, the folder alone is the record of the job, and no finished result is deleted unasked.
 - The function runs at least once per item: a crash loses the results of the last second or two.
+- An item never fails, or uses a retry, because another has killed or broken their process.
 - A run with another function or other items is refused, unless the caller says what to do. Tasks of an
   earlier run can commit nothing once a new one has begun.
 - A job whose stored hash has an older format is never taken for changed, so no run discards it.
-- Each call gets what `f.remote(item)` would give it when the item is read.
+- Each call gets what `f.remote(item)` would give it when the item is read, except that a view of a
+  tensor comes without the rest of that tensor.
 - A result is committed only if it reads back, with no conversion but those of `json_values.exact`, `values`
   and `batches`.
-- A result that the store takes is returned equal with `storage`.
+- A result that the store takes is also taken with `storage`, and returned equal, except that dates,
+  times, decimals and arrays can keep their types.
 - With `rate`, the calls keep the bound of `workers.pacing`, also from one run to the next.
 - A worker runs the code that the driver has, with the values that it has hashed, or the job stops.
 

@@ -215,7 +215,7 @@ class Programs:
         (True: any). After an exception, the first retry waits `retry_delay` seconds, and each further one
         twice as long. A call that exceeds `timeout` seconds raises TimeoutError. An item that fails for good
         raises MapError (see `etcray.maps`); with `on_error="collect"`, that error takes the place of its
-        result.
+        result. PermanentError is never retried. BrokenProcessError and fatal CUDA errors end the worker.
 
         Results stay until `delete_map`. By default they are in the store, encoded with `codec`. With
         `storage`, a directory or URL, they are in Parquet files, from which the job can resume even with a

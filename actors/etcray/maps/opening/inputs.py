@@ -31,6 +31,7 @@ class Entry:
     """The serialized item; None if the item cannot change, and is serialized when it is sent."""
     digest: bytes | None = field(compare=False)
     failures: int = field(default=0, compare=False)
+    interruptions: int = field(default=0, compare=False)
 
 
 @dataclass(slots=True)

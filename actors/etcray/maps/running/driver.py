@@ -37,8 +37,9 @@ from etcray.maps.running.outputs import FileOutput, Finished, StoreOutput
 from etcray.maps.workers import causes, task, trial
 from etcray.maps.workers.arguments import Packer
 from etcray.maps.workers.pacer import Pacer
-from etcray.maps.workers.pool import WAIT_SECONDS, Lost, Pool, RayAccess, shared_actor
+from etcray.maps.workers.pool import WAIT_SECONDS, Pool, RayAccess, shared_actor
 from etcray.maps.workers.task import Failed, Outcome
+from etcray.maps.workers.traces import Lost
 
 BATCH_SECONDS: Final = 0.5
 BATCH_ITEMS_MAX: Final = 1_000
@@ -49,6 +50,8 @@ PIECE_ITEMS_MAX: Final = 1_000
 DELAYED_MAX: Final = 10_000
 """No more items are read while this many wait for a retry."""
 RETRY_DELAY_MAX: Final = 60.0
+INTERRUPTIONS_MAX: Final = 10
+"""Further interruptions of one item count as crashes, because the item itself may be sending the signal."""
 REPORT_SECONDS: Final = 5.0
 PROGRESS_SECONDS: Final = 0.1
 
@@ -320,13 +323,16 @@ class _Run:
             self._crashed.extend(filter(None, (missing[: len(missing) // 2], missing[len(missing) // 2 :])))
         elif missing:
             (entry,) = missing
-            entry.failures += 1
+            if outcome.is_interruption and entry.interruptions < INTERRUPTIONS_MAX:
+                entry.interruptions += 1
+            else:
+                entry.failures += 1
             if entry.failures <= self._options.retries:
                 self._crashed.append(missing)
             else:
                 cause = "" if self._options.timeout is None else " (by a crash, or ended after its timeout)"
                 text = f"its task was lost {entry.failures} times{cause}, last with {outcome.reason}"
-                given_up.append((entry, Failed(text)))
+                given_up.append((entry, Failed(text, cause=outcome.cause)))
         yield from self._give_up(given_up)
 
     def _retry(self, entry: Entry, *, may_retry: bool) -> bool:

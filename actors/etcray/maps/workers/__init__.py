@@ -12,5 +12,6 @@ arguments  serializes each item by itself
 batches    divides the return value for a batch into results
 trial      loads the function once, before results are discarded
 causes     sends exceptions to the driver
+traces     tells the driver whether a task has started, and why its process ended
 printing   sends printed output to the driver
 """

@@ -14,11 +14,13 @@ from typing import Any, Final
 
 import ray
 
+from etcray.client.workers.failures import breaks_process
+from etcray.maps import records
 from etcray.maps.errors import MapError
 from etcray.maps.identity import imported, sources
 from etcray.maps.options import is_worker_class
-from etcray.maps.workers import calling, causes, printing
-from etcray.maps.workers.task import Outcome, Work
+from etcray.maps.workers import calling, causes, printing, traces
+from etcray.maps.workers.task import Broken, Outcome, Work
 
 RUNS_MAX: Final = 4
 IDLE_SECONDS: Final = 10.0
@@ -58,15 +60,33 @@ _loaded: dict[str, _Loaded] = {}
 
 
 def execute(program: Program, work: Any) -> Any:
-    """Returns the handler's result, `Stopped`, or None if the task has to be sent again."""
+    """Returns the handler's result, `Stopped`, or None if the task has to be sent again. Ends the process
+    if a call has broken it."""
+    with traces.traced(program.run_id):
+        result = _reported(program, work)
+        if isinstance(result, traces.Lost):
+            traces.end_process(result)
+        return result
+
+
+def _reported(program: Program, work: Any) -> Any:
     with printing.forwarded(program.run_id) if program.forwards_output else nullcontext():
         try:
             return _execute(program, work)
+        except Broken as broken:
+            return _lost_to(broken.args[0])
         except MapError as error:
             return Stopped(error)
         except Exception as error:
+            if program.run_id in _loaded and breaks_process(error):  # as when a GPU's result is read
+                return _lost_to(error)
             text = f"a worker failed outside the function's call:\n{traceback.format_exc()}"
             return Stopped(MapError(text), causes.pack(error))
+
+
+def _lost_to(error: Exception) -> traces.Lost:
+    text = "".join(traceback.format_exception(error))[-records.ERROR_CHARACTERS_MAX :]
+    return traces.Lost(f"an error that left its process unusable:\n{text}", causes.pack(error))
 
 
 def _execute(program: Program, work: Any) -> Any:
@@ -130,13 +150,14 @@ class AsyncWorker(Worker):
     loop, so that it can keep a client that belongs to that loop."""
 
     def __init__(self) -> None:
+        traces.watch_for_sigterm()
         self._loop = calling.EventLoop()
         self._loading = threading.Lock()
 
     def execute(self, program: Program, work: Work) -> Any:
         with self._loading:
             if program.run_id not in _loaded:
-                result = self._loop.run(lambda: execute(program, work._replace(items=())))
+                result = self._loop.run(lambda: _reported(program, work._replace(items=())))
                 if not isinstance(result, Outcome):
                     return result
         return execute(program, work)

@@ -75,7 +75,9 @@ async def _awaited(function: Any, argument: Any, timeout: float | None, latest: 
         error.__cause__ = raised
     seconds = time.monotonic() - started
     if timeout is not None and (limit.expired() or seconds >= timeout):
-        return Called(error=_timed_out(timeout, error and (error.__cause__ or error)))
+        late = _timed_out(timeout, error and (error.__cause__ or error))
+        late.__context__, late.__suppress_context__ = error, True  # so that its frames are freed too
+        return Called(error=late)
     return Called(value, error, seconds)
 
 

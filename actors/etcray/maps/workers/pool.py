@@ -24,8 +24,10 @@ from weakref import WeakSet
 from etcray.errors import ClusterNotFoundError
 from etcray.maps.errors import MapError, warn
 from etcray.maps.identity import imported, sources
+from etcray.maps.notes import tell
 from etcray.maps.options import WORKER_CALLS_MAX, is_worker_class
-from etcray.maps.workers import actor, causes, printing
+from etcray.maps.workers import actor, causes, printing, shortage, traces
+from etcray.maps.workers.traces import Lost
 
 TASKS_PER_CPU: Final = 2
 """The number of tasks submitted at once for each CPU. The surplus keeps workers busy, and signals demand to
@@ -51,13 +53,6 @@ class RayAccess:
     """Yields the module `ray` while it is connected."""
     options: Mapping[str, Any]
     forwards_output: bool
-
-
-@dataclass(frozen=True, slots=True)
-class Lost:
-    """Stands for the result of a task whose worker died."""
-
-    reason: str
 
 
 @contextmanager
@@ -143,6 +138,8 @@ class Pool:
         self._limits: dict[Pool, int] = {}
         """The most actors, for as long as each pool that has taken resources from this one is open."""
         self._stalled_seconds, self._patience = 0.0, STALLED_SECONDS_FIRST
+        self._waited_seconds = 0.0
+        """For how long no worker is known to have run; -inf once that has been reported."""
         with access.calls() as ray:
             parts, manifest = ray.put((function, make_handler)), ray.put(sources.manifest())
             self._program = actor.Program(
@@ -184,7 +181,7 @@ class Pool:
         if time.monotonic() - self._sized_at > RESIZE_SECONDS:
             cpus, fitting = capacity(self._access, self._needed)
             if not fitting and not self._has_warned:
-                self._has_warned = True
+                self._has_warned, self._waited_seconds = True, -math.inf
                 warn(f"{self._label}: no Ray node has the resources {self._needed}; waiting until one joins")
             self._size = self._most or (max(1, fitting) if self._has_actors else TASKS_PER_CPU * cpus)
             self._sized_at = time.monotonic()
@@ -244,11 +241,25 @@ class Pool:
             is_working = ended or (self._has_actors and (self._running or self._actors))
         if is_working:
             self._stalled_seconds, self._patience = 0.0, STALLED_SECONDS_FIRST
-        else:  # or its tasks are slow: Ray does not tell whether one has started
+            self._waited_seconds = 0.0
+        else:  # or its tasks are slow
+            self._report_waiting(time.monotonic() - started)
             self._stalled_seconds += time.monotonic() - started
             if self._stalled_seconds >= self._patience:
                 self._take_resources()
         return ended
+
+    def _report_waiting(self, seconds: float) -> None:
+        self._waited_seconds += seconds
+        if self._waited_seconds < shortage.PATIENCE_SECONDS:
+            return
+        with self._in_use() as ray:
+            if any(traces.has_started(self._program.run_id, task) for task in self._running):
+                self._waited_seconds = 0.0
+                return
+            reason = shortage.reason_for_waiting(ray, self._needed)
+        self._waited_seconds = -math.inf
+        tell(self._label.removeprefix("map:"), reason)
 
     def _release(self, worker: Any, *, is_lost: bool) -> None:
         """Note that a task of this actor, if it has one, has ended."""
@@ -309,7 +320,7 @@ class Pool:
         except (errors.RayTaskError, *permanent) as error:
             raise MapError(f"a task of {self._label} failed: {error}") from error
         except errors.RayError as error:
-            return Lost(f"{type(error).__name__}: {error}")
+            return traces.explained(self._program.run_id, reference, f"{type(error).__name__}: {error}")
         if isinstance(result, actor.Stopped):
             if result.cause is not None:
                 causes.attach(result.error, result.cause)
@@ -328,5 +339,6 @@ class Pool:
                     ray.cancel(reference)
             for worker in (*self._actors, *self._starting.values()):
                 ray.kill(worker)
+            traces.delete_all(self._program.run_id)
             if self._access.forwards_output:
                 printing.show(self._program.run_id, self._label)

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from etcray.client import Client, CodecError, ExhaustedError, NotAnsweredError, UnavailableError
 from etcray.client.core import steps
 from etcray.client.generated.object_base import run
+from etcray.client.workers.failures import breaks_process, free_frames, is_permanent
 from etcray.maps import encoding, records
 from etcray.maps.errors import MapError
 from etcray.maps.options import Options
@@ -44,6 +45,10 @@ class Work(NamedTuple):
     """A task whose results have so many bytes starts no further call."""
     schema: Type | None
     """The job's schema so far; None if the task commits its results to the store."""
+
+
+class Broken(Exception):
+    """Ends a task whose process is unusable. Its argument is the exception that has shown this."""
 
 
 class Failed(NamedTuple):
@@ -173,6 +178,8 @@ class Handler:
                     outcome.result_bytes += self._keep(item_id, digest, value, builder, outcome)
                     kept += 1
                 except CodecError as error:
+                    if breaks_process(error):
+                        raise Broken(error) from None
                     goes_on &= self._fail(item_id, error, str(error), False, outcome)
             seconds += time.monotonic() - returned_at
             timing = Timing(kept, seconds, work[0][0].decode(), seconds / len(work))
@@ -192,11 +199,14 @@ class Handler:
         return self._compute(work, builder, outcome)
 
     def _raised(self, work: Items, error: Exception, outcome: Outcome) -> bool:
+        if breaks_process(error):
+            raise Broken(error)
         if len(work) == 1:
-            may_retry = isinstance(error, self._options.retried)
+            may_retry = isinstance(error, self._options.retried) and not is_permanent(error)
             text = "".join(traceback.format_exception(error))
             return self._fail(work[0][0], error, text, may_retry, outcome)
         outcome.suspects.update(item_id for item_id, _, _ in work)
+        free_frames(error)
         return True
 
     def _keep(
@@ -227,6 +237,7 @@ class Handler:
         outcome.failures[item_id] = Failed(
             text[-records.ERROR_CHARACTERS_MAX :], may_retry, causes.pack(error)
         )
+        free_frames(error)
         return may_retry or self._options.on_error == "collect"
 
     def _commit(self) -> None:

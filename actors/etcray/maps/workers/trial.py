@@ -8,7 +8,8 @@ from functools import partial
 from typing import Any, Final
 
 from etcray.maps.errors import MapError
-from etcray.maps.workers.pool import WAIT_SECONDS, Lost, Pool
+from etcray.maps.workers.pool import WAIT_SECONDS, Pool
+from etcray.maps.workers.traces import Lost
 
 ATTEMPTS_MAX: Final = 4
 
