@@ -7,6 +7,7 @@ import math
 import secrets
 import threading
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -166,6 +167,13 @@ def _deaths(answers: dict[Any, Any]) -> dict[Any, Exception]:
     return {one: answer for one, answer in answers.items() if answer is not None}
 
 
+def drain_size(options: Mapping[str, Any], fitting: int, most: int | None) -> int:
+    """The most workers at once. Ray limits those that reserve something, and would start all the others."""
+    fitting = max(1, fitting)
+    is_unreserved = options.get("num_cpus", 1) is None and not needed_by(options)
+    return min(most or fitting, fitting) if is_unreserved else most or fitting
+
+
 def drain(access: RayAccess, function: Any, queue: Queue[Any], most: int | None) -> QueueStats:
     """Workers are added as the backlog grows. They are replaced here and not by Ray, to count the deaths."""
     options = {key: one for key, one in access.options.items() if key not in ("name", "max_calls")}
@@ -185,10 +193,8 @@ def drain(access: RayAccess, function: Any, queue: Queue[Any], most: int | None)
     try:
         while (stats := queue.stats()).unfinished:
             if time.monotonic() >= resize_at:
-                size, resize_at = (
-                    most or max(1, capacity(access, needed)[1]),
-                    time.monotonic() + RESIZE_SECONDS,
-                )
+                size = drain_size(options, capacity(access, needed)[1], most)
+                resize_at = time.monotonic() + RESIZE_SECONDS
             # Only a consumer takes back the items of dead ones and releases delayed ones, so one must run.
             workers._add(min(size, max(1, stats.ready + stats.active)) - len(workers._actors), output_id)
             deaths = _deaths(workers._answers())
