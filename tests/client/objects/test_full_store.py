@@ -24,15 +24,16 @@ def limit_queues(server: LocalServer, quota_bytes: int) -> None:
     wait_for(lambda: member._require_open().duties.applier.machine.prefix_quotas or None, "the quota")
 
 
-def test_the_traceback_of_a_refused_crawler_buys_no_room_for_its_next_attempt() -> None:
-    with LocalServer() as server, server.client().queue("q", retry_delay=0) as queue:
+def test_a_crawler_neither_buys_room_with_a_traceback_nor_stores_one_for_a_refusal() -> None:
+    with LocalServer() as server, server.client().queue("q", max_attempts=2, retry_delay=0) as queue:
         queue.put_new(range(100))
         limit_queues(server, 1_500)
-        for attempt in (1, 2):
-            message = queue.get(timeout=30)
-            assert message.attempt == attempt
-            with pytest.raises(ExhaustedError, match="no room in queue 'q'"), message:
-                message.ack(*queue.prepare_put_new(["a", "b"]))
+        with pytest.raises(OSError, match="down"), queue.get(timeout=30):
+            raise OSError("down") from ValueError("x" * 500)
+        with pytest.raises(ExhaustedError, match="no room in queue 'q'"), queue.get(timeout=30) as message:
+            message.ack(*queue.prepare_put_new(["a", "b"]))
+        (letter,) = queue.dead_letters()
+        assert ("no room" in letter.error, letter.traceback) == (True, "")
 
 
 @pytest.mark.parametrize("is_alarmed", [True, False], ids=["alarm", "prefix quota"])

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from etcray.client.core.requests import Put
+from etcray.client.errors import ExhaustedError
 from etcray.client.objects.errors import PermanentError, is_permanent
 from etcray.client.objects.queue_items import SECOND_NS, Item, Layout, delay_ns, text_of, traceback_of
 
@@ -55,7 +56,9 @@ Ending = Done | Failed | Released | Interrupted | Crashed
 
 
 def failure_of(error: BaseException) -> Failed:
-    return Failed(text_of(error), traceback_of(error), is_final=is_permanent(error))
+    """A full queue can refuse every item of its backlog, and their tracebacks would fill the whole store."""
+    traceback = "" if isinstance(error, ExhaustedError) else traceback_of(error)
+    return Failed(text_of(error), traceback, is_final=is_permanent(error))
 
 
 def unstorable(error: BaseException) -> PermanentError:
