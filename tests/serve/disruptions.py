@@ -21,6 +21,7 @@ ROUNDS = ("redeployment", "replica", "worker", "leader", "ray")
 TASKS = 6
 """In each round. The first one always fails, and the last waits for a free slot."""
 SLOTS = 4
+OPTIONS = {"max_ongoing_requests": SLOTS, "health_check_period_s": 1, "ray_actor_options": {"num_cpus": 0}}
 HERE = Path.cwd()
 CONFIG = TaskProcessorConfig(
     queue_name="work",
@@ -52,13 +53,8 @@ class New(Old):
 
 
 def deploy(kind):
-    options = {
-        "max_ongoing_requests": SLOTS,
-        "health_check_period_s": 1,
-        "ray_actor_options": {"num_cpus": 0},
-    }
     consumer = task_consumer(task_processor_config=CONFIG)(kind)
-    return serve.run(serve.deployment(consumer, name="Consumer", **options).bind(), route_prefix=None)
+    return serve.run(serve.deployment(consumer, name="Consumer", **OPTIONS).bind(), route_prefix=None)
 
 
 def wait_for(condition, what):
@@ -153,16 +149,43 @@ def redeploy_coroutine(queue, tasks):
     assert {(one.state, one.attempts, one.result != old) for one in found} == {("done", 1, True)}, found
 
 
+def mix_bad_items(queue):
+    import bad_items  # the test has put it beside this program
+
+    class Mixed:
+        def reconfigure(self, config):
+            self.model = bad_items.Model(config["places"])
+
+        @task_handler(name="job")
+        def job(self, *item):
+            return self.model(item)
+
+    options = {"ttl": 3, "time_limit": bad_items.TIME_LIMIT}
+    config = CONFIG.model_copy(update={"adapter_config": options, "max_retries": 0})
+    deployment = serve.deployment(task_consumer(task_processor_config=config)(Mixed), **OPTIONS)
+    serve.run(deployment.options(user_config={"places": SLOTS}).bind(), route_prefix=None)
+    items, tasks = bad_items.mixed(seed=1), instantiate_adapter_from_config(config)
+    ids = [tasks.enqueue_task_sync("job", item).id for item in items]
+    finish(queue, "bad items")
+    found = [queue.status(one) for one in ids]
+    expected = [("failed" if one is None else "done", one) for one in bad_items.expected(items)]
+    assert [(one.state, one.result) for one in found] == expected, list(zip(items, found, strict=True))
+
+
 if __name__ == "__main__":
     ray.init(include_dashboard=False)
     step = sys.argv[1]
-    with Cluster.launch(nodes=1 if step == "coroutine" else 3, data_dir="data", history=False) as cluster:
+    with Cluster.launch(
+        nodes=3 if step in ("disrupt", "check") else 1, data_dir="data", history=False
+    ) as cluster:
         serve.start(proxy_location="Disabled")
         kv, tasks = cluster.client(30), instantiate_adapter_from_config(CONFIG)
         if step == "disrupt":
             disrupt(cluster, kv.queue("work"), tasks)
         elif step == "check":
             check(kv, kv.queue("work"), tasks)
+        elif step == "mix":
+            mix_bad_items(kv.queue("work"))
         else:
             redeploy_coroutine(kv.queue("work"), tasks)
         serve.shutdown()

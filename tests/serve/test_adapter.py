@@ -1,6 +1,7 @@
 """The adapter and the policy with Serve's classes, but without Ray's processes."""
 
 import asyncio
+import inspect
 import subprocess
 import sys
 import threading
@@ -9,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from etcray.client import Client
+from etcray.client import BrokenProcessError, Client
 from etcray.testing import LocalServer
 from tests.serve import needs
 from tests.waiting import wait_for, wait_for_async
@@ -106,12 +107,13 @@ def test_a_task_that_waits_for_its_retry_shows_the_error(adapter):
 
 
 def test_ids_priorities_delays_and_cancellation(adapter):
-    producer, seen = adapter(), []
+    producer, seen = adapter(options={"priority_order": "higher_first"}), []
     producer.enqueue_task_sync("note", ["later"], countdown=100)
     producer.enqueue_task_sync("note", ["low"], task_id="low")
     producer.enqueue_task_sync("note", ["high"], priority=9)
     assert producer.cancel_task_sync(producer.enqueue_task_sync("note", ["never"], task_id="never").id)
-    assert producer.enqueue_task_sync("note", ["again"], task_id="never").status == "REVOKED"
+    assert producer.enqueue_task_sync("note", ["again"], task_id="low").status == "PENDING"
+    assert producer.get_task_status_sync("never").status == "REVOKED"
     consumer = adapter()
     consumer.shutdown()
     consumer.initialize(1)
@@ -207,6 +209,26 @@ def test_coroutines_run_on_the_loop_of_the_replica_and_can_be_cancelled(adapter)
     asyncio.run(main())
 
 
+def test_a_coroutine_beyond_its_time_limit_keeps_its_slot(adapter):
+    async def main():
+        may_end = asyncio.Event()
+
+        async def stubborn():
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await may_end.wait()
+
+        tasks = adapter({"stubborn": stubborn}, {"time_limit": 0.1}, max_retries=0)
+        task = await tasks.enqueue_task_async("stubborn")
+        await asyncio.to_thread(reaches, tasks, task.id, "FAILURE")
+        assert len(tasks._consumer._worker._running) == 1
+        may_end.set()
+        await wait_for_async(lambda: not tasks._consumer._worker._running, "the free slot")
+
+    asyncio.run(main())
+
+
 def test_a_stop_on_the_loop_finishes_plain_tasks_and_releases_coroutines(adapter, kv):
     async def main():
         tasks = adapter({"plain": time.sleep, "coroutine": asyncio.sleep}, max_retries=0)
@@ -232,37 +254,95 @@ def test_stops_use_no_attempts(adapter, kv, gate):
         assert tasks.get_task_status_sync(task.id).status == "PENDING"
 
 
-@pytest.mark.parametrize("own_check", [None, "plain", "async"])
-def test_a_dead_worker_fails_the_health_check_of_serve(kv, own_check):
-    from ray.serve.task_consumer import task_consumer, task_handler
+def test_the_order_of_priorities_is_never_guessed(adapter, kv):
+    with pytest.raises(ValueError, match="priority_order"):
+        adapter().enqueue_task_sync("job", priority=1)
+    redis = adapter(options={"priority_order": "lower_first"})
+    with pytest.raises(ValueError, match="not 10"):
+        redis.enqueue_task_sync("job", priority=10)
+    for priority in (9, 3, None, 0):
+        redis.enqueue_task_sync("job", task_id=str(priority), priority=priority)
+    with kv.queue("work") as queue:
+        assert [queue.get().id for _ in range(4)] == ["None", "0", "3", "9"]
 
-    checks = []
 
-    class Deployment:
-        @task_handler(name="job")
-        def job(self):
-            pass
+@pytest.fixture
+def replica(kv, monkeypatch):
+    """Starts a class as Serve does, up to `reconfigure`. The replica's `ends` has the reasons for its end."""
+    from ray.serve.task_consumer import task_consumer
 
-    async def check(self):
-        checks.append("async")
+    made = []
 
-    if own_check:
-        Deployment.check_health = check if own_check == "async" else lambda self: checks.append("plain")
-    replica = task_consumer(task_processor_config=config_of({"client": kv}))(Deployment)()
-    replica.initialize_callable(2)
+    def make(kind, user_config=None):
+        context = SimpleNamespace(_deployment_config=SimpleNamespace(user_config=user_config), rank=0)
+        made.append(one := task_consumer(task_processor_config=config_of({"client": kv}))(kind)())
+        one.ends = []
+        monkeypatch.setattr("ray.serve.get_replica_context", lambda: context)
+        monkeypatch.setattr("etcray.serve.replica.end", one.ends.append)
+        one.initialize_callable(2)
+        return one
 
-    def ask():
-        asyncio.run(replica.check_health()) if own_check == "async" else replica.check_health()
+    yield make
+    for one in made:
+        one._adapter.shutdown()
 
-    ask()
-    assert checks == ([own_check] if own_check else [])
-    consumer = replica._adapter._consumer
-    reaches(replica._adapter, replica._adapter.enqueue_task_sync("job").id, "SUCCESS")
-    consumer._loop.call_soon_threadsafe(consumer._worker._work.cancel)
-    wait_for(lambda: not replica._adapter.health_check_sync()[1]["healthy"])
-    with pytest.raises(RuntimeError, match="'work' is dead"):
-        ask()
-    replica._adapter.shutdown()
+
+def deployment(job=lambda self: None, **methods):
+    from ray.serve.task_consumer import task_handler
+
+    return type("Deployment", (), {"job": task_handler(name="job")(job), **methods})
+
+
+def configure(self, config):
+    assert self._adapter._consumer.state == "prepared"
+    self.tax = config["tax"]
+
+
+async def configure_async(self, config):
+    await asyncio.sleep(0)
+    configure(self, config)
+
+
+def configure_with_rank(self, config, rank=None):
+    configure(self, config)
+
+
+@pytest.mark.parametrize("own", [configure, configure_async, configure_with_rank])
+def test_no_task_starts_before_reconfigure_has_succeeded(replica, own):
+    one = replica(
+        deployment(lambda self: self.tax, reconfigure=own), None if own is configure_with_rank else {}
+    )
+    task = one._adapter.enqueue_task_sync("job")
+    assert inspect.signature(one.reconfigure) == inspect.signature(own.__get__(one))
+
+    def reconfigure(config):
+        return asyncio.run(one.reconfigure(config)) if own is configure_async else one.reconfigure(config)
+
+    with pytest.raises(KeyError):
+        reconfigure({})
+    reconfigure({"tax": 20})
+    assert reaches(one._adapter, task.id, "SUCCESS") == 20
+
+
+def test_a_replica_without_user_config_starts_at_once_and_a_stopped_one_never(replica):
+    kind = deployment(reconfigure=lambda self, config: None)
+    at_once, stopped = replica(kind), replica(kind, {})
+    stopped._adapter.stop_consumer()
+    for one, state in ((at_once, "running"), (stopped, "stopped")):
+        one.reconfigure({})
+        assert one._adapter._consumer.state == state
+
+
+def test_a_broken_process_ends_its_replica_without_a_check_on_the_loop(replica):
+    def job(self):
+        raise BrokenProcessError("the device is lost")
+
+    one = replica(deployment(job))
+    assert not hasattr(one, "check_health")
+    one._adapter.enqueue_task_sync("job")
+    (reason,) = wait_for(lambda: one.ends)
+    assert "'work' is dead" in reason
+    assert not one._adapter.health_check_sync()[1]["healthy"]
 
 
 @pytest.mark.parametrize(
@@ -271,6 +351,7 @@ def test_a_dead_worker_fails_the_health_check_of_serve(kv, own_check):
         ({"broker_url": "redis://"}, {}, "'broker_url' does not apply"),
         ({"cluster": "other"}, {}, "'cluster' does not apply"),
         ({"client": None}, {}, "'endpoints' does not apply"),
+        ({"priority_order": "redis"}, {}, "must be .lower_first"),
         ({"per": 5}, {}, "give rate= too"),
         ({"unknown_task_wait": -1}, {}, "at least 0"),
         ({}, {"max_retries": -1}, "at least 0"),

@@ -43,3 +43,11 @@ def test_a_coroutine_comes_through_a_redeployment(tmp_path):
     with Machine(tmp_path) as machine:
         (machine.home / "program.py").write_text(PROGRAM.read_text())
         assert "came through: coroutine" in machine.run("python program.py coroutine")
+
+
+@pytest.mark.timeout(300)
+def test_exactly_the_bad_items_fail(tmp_path):
+    with Machine(tmp_path) as machine:
+        (machine.home / "program.py").write_text(PROGRAM.read_text())
+        (machine.home / "bad_items.py").write_text((PROGRAM.parent.parent / "bad_items.py").read_text())
+        assert "came through: bad items" in machine.run("python program.py mix")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -15,16 +14,16 @@ from ray.serve.schema import TaskProcessorAdapter, TaskProcessorConfig, TaskResu
 
 from etcray.client import AsyncClient, Client
 from etcray.client.errors import EtcrayError
-from etcray.client.objects.queue_items import text_of
+from etcray.client.objects.queue_items import PRIORITY_MAX, text_of
 from etcray.client.objects.queue_status import ItemStatus
 from etcray.client.workers.worker import _twin
-from etcray.serve import tasks
+from etcray.serve import replica, tasks
 from etcray.serve.connecting import check_names, chosen, connector
 from etcray.serve.consumer import Consumer
 
 QUEUE_OPTIONS: Final = ("codec", "ttl", "retry_delay", "result_ttl")
 WORKER_OPTIONS: Final = ("time_limit", "rate", "per")
-OPTIONS: Final = (*QUEUE_OPTIONS, *WORKER_OPTIONS, "unknown_task_wait")
+OPTIONS: Final = (*QUEUE_OPTIONS, *WORKER_OPTIONS, "unknown_task_wait", "priority_order")
 UNKNOWN_TASK_WAIT: Final = 600.0
 STATUSES: Final = {
     "waiting": "PENDING",
@@ -48,6 +47,8 @@ class TaskAdapter(TaskProcessorAdapter):
             raise ValueError(f"max_retries must be None or at least 0, not {config.max_retries}")
         if config.queue_name in (config.failed_task_queue_name, config.unprocessable_task_queue_name):
             raise ValueError(f"the queue {config.queue_name!r} cannot receive its own failed tasks")
+        if (order := options.get("priority_order")) not in (None, "lower_first", "higher_first"):
+            raise ValueError(f'priority_order must be "lower_first" or "higher_first", not {order!r}')
         self._config, self._options, self._connect = config, options, _connector(options)
         self._handlers: dict[str, Callable[..., Any]] = {}
 
@@ -81,10 +82,15 @@ class TaskAdapter(TaskProcessorAdapter):
     def start_consumer(self, **kwargs: Any) -> None:
         if kwargs:
             raise TypeError(f"start_consumer takes no options, but got {', '.join(kwargs)}")
-        self._consumer.start()
         owners = (getattr(handler, "__self__", None) for handler in self._handlers.values())
-        if deployments := [owner for owner in owners if getattr(owner, "_adapter", None) is self]:
-            self._extend_health_check(deployments[0])
+        deployment = next((owner for owner in owners if getattr(owner, "_adapter", None) is self), None)
+
+        def on_death() -> None:
+            if deployment is not None:
+                replica.end(f"the consumer of the queue {self._queue.name!r} is {self._consumer.state}")
+
+        self._consumer.prepare(on_death)
+        replica.when_configured(deployment, self._consumer.start)
 
     def stop_consumer(self, timeout: float = 10.0) -> None:
         """Give the running tasks `timeout` seconds, and then release them without using up an attempt."""
@@ -95,35 +101,24 @@ class TaskAdapter(TaskProcessorAdapter):
         self.stop_consumer()
         self._client.close()
 
-    def _extend_health_check(self, deployment: Any) -> None:
-        """Serve never asks an adapter for its health. It looks up `check_health` after `start_consumer`."""
-        own = getattr(deployment, "check_health", lambda: None)
-
-        def check_health() -> Any:
-            if (state := self._consumer.state).startswith("dead"):
-                raise RuntimeError(f"the consumer of the queue {self._queue.name!r} is {state}")
-            return own()
-
-        async def check_health_async() -> None:
-            await check_health()
-
-        deployment.check_health = check_health_async if inspect.iscoroutinefunction(own) else check_health
-
     # --- producers --------------------------------------------------------------------------------
 
     def enqueue_task_sync(
         self, task_name: str, args: Any = None, kwargs: Any = None, **options: Any
     ) -> TaskResult:
-        """The options are `task_id`, `priority` (0 to 9, higher first) and `countdown` in seconds. If the
-        queue knows the `task_id`, nothing is added, and the status is that of the existing task."""
-        task_id = self._queue.put(tasks.as_value(task_name, args, kwargs), **_put_options(options))
+        """The options are `task_id`, `priority` (0 to 9, in the `priority_order`) and `countdown` in seconds.
+        If the queue knows the `task_id`, nothing is added, and the status is that of the existing task."""
+        value = tasks.as_value(task_name, args, kwargs)
+        task_id = self._queue.put(value, **_put_options(options, self._options.get("priority_order")))
         return self.get_task_status_sync(task_id) if "task_id" in options else _pending(task_id)
 
     async def enqueue_task_async(
         self, task_name: str, args: Any = None, kwargs: Any = None, **options: Any
     ) -> TaskResult:
         value = tasks.as_value(task_name, args, kwargs)
-        task_id = await self._async_queue.put(value, **_put_options(options))
+        task_id = await self._async_queue.put(
+            value, **_put_options(options, self._options.get("priority_order"))
+        )
         return await self.get_task_status_async(task_id) if "task_id" in options else _pending(task_id)
 
     def get_task_status_sync(self, task_id: str) -> TaskResult:
@@ -156,7 +151,7 @@ class TaskAdapter(TaskProcessorAdapter):
             state, is_healthy = text_of(error), False
         found = [{"name": "store", "healthy": is_healthy, "state": state}]
         if (state := self._consumer.state) != "not started":
-            found.append({"name": "consumer", "healthy": state == "running", "state": state})
+            found.append({"name": "consumer", "healthy": state in ("prepared", "running"), "state": state})
         return found
 
     async def health_check_async(self) -> list[dict[str, Any]]:
@@ -172,11 +167,24 @@ def _connector(options: Mapping[str, Any]) -> Callable[[], Client]:
     return partial(_twin, Client, client)
 
 
-def _put_options(options: Mapping[str, Any]) -> dict[str, Any]:
+def _put_options(options: Mapping[str, Any], order: str | None) -> dict[str, Any]:
     check_names(options, ("task_id", "priority", "countdown"))
     given = {name: value for name, value in options.items() if value is not None}
     task_id = given["task_id"] if "task_id" in given else tasks.new_id()
-    return {"id": task_id, "priority": given.get("priority", 0), "delay": given.get("countdown", 0)}
+    priority = _priority(given.get("priority", 0), order)
+    return {"id": task_id, "priority": priority, "delay": given.get("countdown", 0)}
+
+
+def _priority(given: Any, order: str | None) -> Any:
+    """The queue's priority for a task's. The queue refuses one that is not valid."""
+    if type(given) is bool or not isinstance(given, int) or not 0 <= given <= PRIORITY_MAX:
+        return given
+    if order is None and given:
+        raise ValueError(
+            'a priority needs "priority_order" in adapter_config: "lower_first" if 0 is the most urgent, as '
+            'in Celery on Redis, or "higher_first" if 9 is, as on RabbitMQ and in the queues of etcray'
+        )
+    return PRIORITY_MAX - given if order == "lower_first" else given
 
 
 def _pending(task_id: str) -> TaskResult:

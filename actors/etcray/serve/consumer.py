@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Final
 
-from etcray.client.aio.loops import running_loop
+from etcray.client.aio.loops import call_in, running_loop
 from etcray.client.core.leases import logger
 from etcray.client.generated.message import Message
 from etcray.client.generated.queue import Queue
@@ -50,19 +51,29 @@ class Consumer(Worker):
             raise ValueError(f"unknown_task_wait must be at least 0 seconds, not {unknown_task_wait!r}")
         super().__init__(queue, self._call, **options)
         self._handlers, self._unknown_task_wait = handlers, unknown_task_wait
+        self._idle_state = "not started"
+        """The state while the worker has not been started."""
 
-    def start(self) -> None:
-        if self.state == "running":
+    def prepare(self, on_death: Callable[[], None]) -> None:
+        """Call this on the replica's loop, if it has one. `start` may then come from any thread."""
+        if self.state in ("prepared", "running"):
             raise RuntimeError("this consumer is running already")
-        self._replica_loop = running_loop()
+        self._replica_loop, self._on_death = running_loop(), on_death
         self._loop_is_blocked: Future[None] = Future()
         self._blocked: asyncio.Future[None] | None = None
         """The same, for the worker's loop."""
-        self._start()
+        self._ended, self._idle_state = None, "prepared"
+
+    def start(self) -> None:
+        """Does nothing if the consumer was started or stopped since `prepare`."""
+        if self.state == "prepared":
+            self._start().add_done_callback(lambda ended: ended.exception() and self._on_death())
 
     def stop_within(self, grace: float) -> None:
         """Coroutine handlers cannot go on while this blocks their loop: their tasks are released at once."""
-        if self.state == "running":
+        if self.state == "prepared":
+            self._idle_state = "stopped"
+        elif self.state == "running":
             self._worker._grace = grace
             self._ask_to_stop()
             if self._replica_loop is not None and self._replica_loop is running_loop():
@@ -72,7 +83,7 @@ class Consumer(Worker):
     @property
     def state(self) -> str:
         if self._ended is None:
-            return "not started"
+            return self._idle_state
         if not self._ended.done():
             return "running"
         error = self._ended.exception()
@@ -92,13 +103,25 @@ class Consumer(Worker):
         return result
 
     async def _on_loop(self, call: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> Any:
+        """Even if this is cancelled, it lasts until the handler has ended, which thus keeps its slot."""
         self._blocked = self._blocked or asyncio.wrap_future(self._loop_is_blocked)
-        ended = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_without_exit(call), loop))
-        try:
-            await asyncio.wait([ended, self._blocked], return_when=asyncio.FIRST_COMPLETED)
-            return ended.result() if ended.done() else Released()
-        finally:
-            ended.cancel()
+        begun: Future[asyncio.Task[Any]] = Future()
+        ended: Future[asyncio.Task[Any]] = Future()
+
+        def begin() -> None:
+            begun.set_result(task := loop.create_task(_without_exit(call)))
+            task.add_done_callback(ended.set_result)
+
+        loop.call_soon_threadsafe(begin)
+        ends: list[asyncio.Future[Any]] = [asyncio.wrap_future(ended), self._blocked]
+        with suppress(asyncio.CancelledError):
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        if not ended.done():
+            call_in(loop, lambda: begun.result().cancel())
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        if not ended.done() or (self._blocked.done() and ended.result().cancelled()):
+            return Released()
+        return ended.result().result()
 
 
 async def _without_exit(call: Coroutine[Any, Any, Any]) -> Any:
