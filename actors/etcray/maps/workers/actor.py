@@ -62,7 +62,7 @@ _loaded: dict[str, _Loaded] = {}
 def execute(program: Program, work: Any) -> Any:
     """Returns the handler's result, `Stopped`, or None if the task has to be sent again. Ends the process
     if a call has broken it."""
-    with traces.traced(program.run_id):
+    with traces.traced(program.run_id, ray.get_runtime_context()):
         result = _reported(program, work)
         if isinstance(result, traces.Lost):
             traces.end_process(result)

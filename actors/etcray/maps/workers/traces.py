@@ -14,7 +14,6 @@ from functools import cache
 from typing import Any, Final, NoReturn
 
 import msgspec
-import ray
 
 from etcray.client.core.threads import start_thread
 from etcray.runtime import ray_private
@@ -59,10 +58,10 @@ def _delete(key: bytes, *, is_prefix: bool = False) -> None:
 
 
 @contextmanager
-def traced(run_id: str) -> Iterator[None]:
-    """Surrounds a task. An actor's task leaves no trace of its start, because it waits for no resource."""
+def traced(run_id: str, context: Any) -> Iterator[None]:
+    """Surrounds the task of Ray's `context`. An actor's task leaves no trace of its start, because it waits
+    for no resource."""
     watch_for_sigterm()
-    context = ray.get_runtime_context()
     key, is_plain = _key(run_id, context.get_task_id() or ""), context.get_actor_id() is None
     if is_plain:
         _put([key], b"")
