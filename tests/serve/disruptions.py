@@ -113,7 +113,8 @@ def check(kv, queue, tasks):
     assert {name: tasks.get_task_status_sync(name).result for name in expected} == expected
     assert {tasks.get_task_status_sync(name).status for name in failing} == {"FAILURE"}
     assert {queue.status(name).attempts for name in expected if name.startswith(("redeploy", "added"))} == {1}
-    assert queue.status("replica-1").attempts == queue.status("ray-1").attempts == 2
+    # They were not alone at their crashes, which therefore use no attempt.
+    assert [queue.status(name).attempts for name in ("replica-1", "ray-1")] == [1, 1]
     assert sorted(message.value["args"][0] for message in kv.queue("failed").get_many()) == failing
     assert kv.queue("unprocessable").stats().ready == 0
 

@@ -133,7 +133,7 @@ def test_duckdb_is_imported_only_by_the_engines() -> None:
 
 
 def test_ray_is_imported_only_by_shells() -> None:
-    shells = {"actor.py", "cluster.py", "launch.py", "ray.py", "adapter.py", "host.py"}
+    shells = {"actor.py", "cluster.py", "launch.py", "ray.py", "adapter.py", "replica.py", "host.py"}
     shells |= {"autoscaler.py", "ray_connection.py", "ray_deaths.py", "ray_runtime.py", "ray_settings.py"}
     assert not importers([path for path in PRODUCT if path.name not in shells], {"ray"})
 

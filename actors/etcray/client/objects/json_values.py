@@ -1,4 +1,3 @@
-# etcray: pure
 """Which Python values JSON can hold, and the conversions on the way."""
 
 from __future__ import annotations
