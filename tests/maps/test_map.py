@@ -453,7 +453,8 @@ def test_workers_are_replaced_and_stop_without_using_attempts(cluster, tmp_path,
             self.loop = asyncio.get_running_loop()
 
         async def __call__(self, message):
-            if message.value == "kills once" and message.attempt == 1:
+            if message.value == "kills once" and not (tmp_path / "killed").exists():
+                (tmp_path / "killed").touch()
                 broken.touch()
                 os._exit(1)
             await asyncio.sleep(600 if message.value == "slow" else 0)
@@ -490,7 +491,7 @@ def test_workers_report_a_failed_start_and_outlive_their_object(cluster):
         kept = weakref.ref(cluster.start_workers(lambda message: -message.value, queue, **options))
         gc.collect()
         assert queue.result(queue.put(3), timeout=60) == -3
-        ray.kill(kept()._actors[0])
+        ray.kill(next(iter(kept()._actors)))
         with pytest.raises(MapError, match="cannot restart"):
             kept().wait()
         queue.delete()
