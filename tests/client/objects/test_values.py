@@ -10,6 +10,8 @@ import sys
 from collections.abc import MutableMapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from dataclasses import make_dataclass
+from enum import Enum
 from pathlib import Path
 
 import pytest
@@ -123,6 +125,12 @@ def test_pickle_carries_functions_and_classes_of_a_script_and_is_read_only_on_re
         (lambda kv: kv.dict("/d/").get_many("key"), TypeError, "list of keys"),
         (lambda kv: kv.queue("q").put_new("url"), TypeError, "list of items"),
         (lambda kv: kv.queue("q", "pickle").put_new([1, {1}]), CodecError, "pass key="),
+        (
+            lambda kv: kv.queue("q", "pickle").put_new([[make_dataclass("Get", "a")(1)]]),
+            CodecError,
+            "class Get",
+        ),
+        (lambda kv: kv.queue("q", "pickle").put_new([Enum("Size", "S").S]), CodecError, "class Size"),
         (lambda kv: kv.dict(""), ValueError, "non-empty"),
         (lambda kv: kv.dict("/d/", "yaml"), ValueError, "codec must be"),
         (lambda kv: kv.counter("c").add(0.5), TypeError, "integers"),

@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from dataclasses import is_dataclass
+from enum import Enum
 from typing import Any, Final, Literal
 
 from etcray.client.core.steps import VALUE_BYTES_MAX
@@ -61,6 +63,22 @@ def encode(value: Any, codec: Codec) -> bytes:
             "a file or an object store and keep its path here, or split it into several values",
         )
     return data
+
+
+def check_comparable(value: Any) -> None:
+    """Raises CodecError if a part of the value has a class that its JSON does not show, and that may be all
+    that tells it from another value. Call this only for values that have a JSON form."""
+
+    def converted(part: Any) -> Any:
+        plain = json_values.converted(part)
+        if isinstance(part, Enum) or is_dataclass(part) or hasattr(part, "model_dump"):
+            advice = "put_new compares items as JSON: pass key=, a function that returns a JSON value"
+            raise CodecError(
+                Code.INVALID_ARGUMENT, f"{advice} (it would ignore the class {type(part).__name__})"
+            )
+        return plain
+
+    json.dumps(value, default=converted, skipkeys=True)
 
 
 def _as_json(value: Any) -> str:

@@ -145,10 +145,13 @@ def puts_if_new(
     layout: Layout, identities: Iterable[object], items: Sequence[tuple[bytes, Item]], due_ns: int | None
 ) -> list[IfAbsent]:
     """The store decides on each item, so they are not packed."""
-    return steps.distinct(
-        IfAbsent(layout.seen_key(identity), Put(layout.waiting_key(name, due_ns), encode_item(item)))
-        for identity, (name, item) in zip(identities, items, strict=True)
-    )
+    puts = []
+    for identity, (name, item) in zip(identities, items, strict=True):
+        key = layout.seen_key(identity)
+        if item.pickle:  # Its consumer gets the classes that the JSON leaves out.
+            codecs.check_comparable(identity)
+        puts.append(IfAbsent(key, Put(layout.waiting_key(name, due_ns), encode_item(item))))
+    return steps.distinct(puts)
 
 
 def put_new(context: Context, layout: Layout, puts: Sequence[IfAbsent]) -> Steps[int]:
