@@ -73,6 +73,30 @@ def test_a_suspect_runs_alone_and_only_then_uses_an_attempt(timed):
     assert (company, queue.stats().dead) == ([1] * 6, 1)
 
 
+@pytest.mark.parametrize("crashes", [1, 2])
+def test_many_items_run_alone_only_after_their_second_crash(timed, crashes):
+    async def crash(_):
+        await together.wait()
+        raise BrokenProcessError("no device")
+
+    async def function(message):
+        running.add(message.id)
+        await (together.wait() if crashes == 1 else asyncio.sleep(0.005))
+        company.append(len(running))
+        running.remove(message.id)
+
+    queue, count, running, company = timed.queue("q", max_attempts=1), workers.FEW_SLOTS_MAX + 1, set(), []
+    queue.put_many(range(count))
+    for _ in range(crashes):
+        together = asyncio.Barrier(count)
+        with pytest.raises(BrokenProcessError):
+            Worker(queue, crash, concurrency=count).run()
+    together = asyncio.Barrier(count)
+    with Worker(queue, function, concurrency=count):
+        assert queue.join(30)
+    assert (max(company), queue.stats().dead) == (count if crashes == 1 else 1, 0)
+
+
 @pytest.mark.parametrize("block", [nullcontext, lambda message: message], ids=["plain", "with"])
 def test_a_failure_just_before_a_stop_is_an_interruption(timed, monkeypatch, block):
     def function(message):

@@ -72,7 +72,9 @@ def unstorable(error: BaseException) -> PermanentError:
 def after_crash(layout: Layout, name: bytes, item: Item, crash: Crashed) -> list[Put]:
     """There is no pause, because the start of another process is one."""
     if item.policy.is_shared:
-        return layout.after_release(name, replace(item, is_suspect=True))
+        return layout.after_release(
+            name, replace(item, is_suspect=True, interruptions=item.interruptions + 1)
+        )
     return layout.after_failure(name, item, crash.error, None, crash.traceback)
 
 

@@ -64,6 +64,9 @@ HANG_SECONDS: Final = 300.0
 """A worker ends if it can start nothing because of calls that are this far beyond their time limit."""
 STOP_NOTICE_SECONDS: Final = 0.25
 """A failure waits so long for a stop, because a signal to the group may reach a child process first."""
+FEW_SLOTS_MAX: Final = 8
+"""A worker with more slots runs an item alone only after a second crash. Most crashes have an outside cause,
+and running so many items one by one would stall the worker."""
 SETTLING_MAX: Final = 32
 """The items of one slot that have ended, and are not settled yet."""
 CLOSE_SECONDS: Final = 5.0
@@ -245,7 +248,7 @@ class AsyncWorker:
                 if self._stopping.is_set():
                     return  # `close` releases it
                 settling.append(await self._attempt(message, thread))
-                if message.hold.delivery.item.is_suspect:
+                if self._is_suspect(message):
                     await asyncio.shield(settling.pop())
                     self._no_suspect.set()
                 while settling and (settling[0].done() or len(settling) >= SETTLING_MAX):
@@ -376,7 +379,7 @@ class AsyncWorker:
         if message is None:
             return None
         pause = None
-        if self._no_suspect.is_set() and message.hold.delivery.item.is_suspect:
+        if self._no_suspect.is_set() and self._is_suspect(message):
             self._no_suspect.clear()
             if await self._isolate(message.hold) and (pause := await self._pause_for_rate()) is None:
                 return message
@@ -389,6 +392,10 @@ class AsyncWorker:
             await self._despite_outages(message.release)
         await asyncio.sleep(pause or 0)
         return None
+
+    def _is_suspect(self, message: AsyncMessage[Any]) -> bool:
+        item = message.hold.delivery.item
+        return item.is_suspect and (self._concurrency <= FEW_SLOTS_MAX or item.interruptions > 1)
 
     async def _isolate(self, hold: Hold) -> bool:
         """Wait until the worker's other items are settled. Returns whether the suspect is still its own."""
