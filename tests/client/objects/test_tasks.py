@@ -220,6 +220,8 @@ def test_items_and_records_of_format_2_are_read(timed):
         f"tasks/1/{name % 4}": f'{{"name":"{name % 4}","due_ns":{9 * 10**18}}}',
         "tasks/1/c": f'{{"state":"cancelled","name":"{name % 5}~c"}}',
         "owners/1": "",
+        f"ready/{name % 7}": '{"value":7,"is_suspect":true}',
+        f"active/1/2/{name % 8}": '{"value":8,"attempts":1,"is_last":true,"policy":{"is_shared":true}}',
         f"active/1/1/{name % 6}": '{"value":6,"attempts":1,"is_last":true,'
         '"policy":{"result_ttl_ms":0,"retry_delay_ns":5}}',
     }.items():
@@ -230,6 +232,8 @@ def test_items_and_records_of_format_2_are_read(timed):
     states = [queue.status(one).state for one in [*(name % at for at in (0, 1, 2, 3, 4, 6)), "c"]]
     assert states == ["failed", "done", "unknown", "done", "waiting", "failed", "cancelled"]
     assert queue.dead_letters()[0].traceback == "here"
+    assert [queue.status(name % at).state for at in (7, 8)] == ["waiting", "waiting"]
+    assert all(queue_items.item_in(timed.get(f"{prefix}ready/{name % at}")).is_suspect for at in (7, 8))
 
 
 @pytest.mark.parametrize("given_id", [None, "t"])

@@ -62,7 +62,8 @@ def converted(value: Any) -> Any:
         return msgspec.to_builtins(_plain_time(value))
     if dataclasses.is_dataclass(type(value)):
         return _fields(value)
-    if isinstance(value, getattr(sys.modules.get("pydantic"), "BaseModel", ())):
+    model_type: Any = getattr(sys.modules.get("pydantic"), "BaseModel", ())
+    if isinstance(value, model_type):
         _check_dump(value.model_dump())
         return value.model_dump(mode="json", by_alias=True)
     return from_array(value)

@@ -232,7 +232,9 @@ def _is_on_device(thing: Any) -> bool:
     """Whether `thing` is a torch tensor whose pickle would load only on a machine with its accelerator. A
     Parameter is pickled as the plain tensor that it wraps."""
     torch: Any = sys.modules.get("torch")
-    if not isinstance(thing, getattr(torch, "Tensor", ())) or isinstance(thing, torch.nn.Parameter):
+    if not hasattr(torch, "Tensor") or not isinstance(thing, torch.Tensor):
+        return False
+    if isinstance(thing, torch.nn.Parameter):
         return False
     return thing.device.type not in ("cpu", "meta")
 

@@ -35,7 +35,7 @@ import json
 import re
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from traceback import format_exception
 from typing import Any, Final, Literal
 from urllib.parse import unquote
@@ -483,8 +483,8 @@ class DeadLetter:
     id: str
     attempts: int
     error: str
-    _item: Item
-    _codec: codecs.Codec
+    _item: Item = field(repr=False)
+    _codec: codecs.Codec = field(repr=False)
 
     @property
     def traceback(self) -> str:
