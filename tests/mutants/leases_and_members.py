@@ -126,10 +126,10 @@ MUTANTS = (
         (
             Edit(
                 "Handlers._txn",
-                "self._refuse_write(needs_space=validate.has_put(request))",
+                "self._refuse_write(needs_space=not is_of_queue and validate.has_put(request))",
                 "self._refuse_write(needs_space=False)",
             ),
-            Edit("Handlers._txn", "needs_space=request.has_put()", "needs_space=False"),
+            Edit("Handlers._txn", "needs_space=not is_of_queue and request.has_put()", "needs_space=False"),
         ),
         (_ALARMS + "::test_without_space_puts_are_refused_and_all_else_goes_on",),
     ),
@@ -145,7 +145,7 @@ MUTANTS = (
         (
             Edit(
                 "Alarms.report_space",
-                "        elif not report.low and self._raised.get(alarm) == _BY_REPORT:\n",
+                "        elif not report.low and how in _AUTOMATIC:\n",
                 "        elif not report.low and alarm in self._raised:\n",
             ),
         ),

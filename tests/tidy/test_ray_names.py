@@ -16,6 +16,8 @@ PUBLIC_MODULES = (
     "cloudpickle",
     "exceptions",
     "runtime_context",
+    "serve.exceptions",
+    "serve.get_replica_context",
     "serve.schema",
     "util.metrics",
     "util.scheduling_strategies",

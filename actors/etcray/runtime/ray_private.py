@@ -544,3 +544,9 @@ def running_task() -> object | None:
         error = _missing("ray._raylet:current_task_id", "release the locks of a task that has ended")
         warnings.warn(str(error), RuntimeWarning, stacklevel=1)
         return None
+
+
+def has_user_config(replica_context: Any) -> bool:
+    """Whether the deployment of a Serve replica has a `user_config`. Raises AttributeError if Serve has moved
+    it, so that the replica does not start: a guess could run tasks with the wrong settings."""
+    return replica_context._deployment_config.user_config is not None

@@ -9,8 +9,10 @@ from functools import wraps
 from typing import Any
 
 import ray
-from ray import serve
+from ray.serve import get_replica_context
 from ray.serve.exceptions import RayServeException
+
+from etcray.runtime.ray_private import has_user_config
 
 
 def when_configured(deployment: Any, start: Callable[[], None]) -> None:
@@ -47,7 +49,7 @@ def end(reason: str) -> None:
 def _will_be_called(reconfigure: Callable[..., Any]) -> bool:
     if (context := _context()) is None:
         return False
-    if context._deployment_config.user_config is not None:  # Serve has no public way to tell
+    if has_user_config(context):
         return True
     return hasattr(context, "rank") and "rank" in inspect.signature(reconfigure).parameters
 
@@ -55,6 +57,6 @@ def _will_be_called(reconfigure: Callable[..., Any]) -> bool:
 def _context() -> Any:
     """None outside a replica."""
     try:
-        return serve.get_replica_context()
+        return get_replica_context()
     except RayServeException:
         return None
