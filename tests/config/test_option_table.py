@@ -200,7 +200,7 @@ def test_an_earlier_cluster_version_is_held_until_the_newest_is_set(tmp_path):
     raised = changed(held, parse_settings([f"cluster-version={versions.NEWEST}"]))
     assert (raised.upkeep.cluster_version, raised.upkeep.is_version_held) == (versions.NEWEST, False)
     (warning,) = notes(changed(held, parse_settings(["hold-cluster-version=false"])), LaunchOptions())
-    assert "rises from 10 to 11 once all actors run this release. That ends" in warning
+    assert f"rises from 10 to {versions.NEWEST} once all actors run this release. That ends" in warning
 
 
 def test_a_cluster_version_below_the_floor_is_refused_with_the_remedy(tmp_path):

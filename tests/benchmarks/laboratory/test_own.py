@@ -191,6 +191,7 @@ def test_what_cannot_work_is_refused_before_a_cluster_starts(arguments, variable
     assert not (tmp_path / "results").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "seconds", "problem"),
     [

@@ -290,6 +290,16 @@ ROWS: Final = [
     _own("queue show", "{s.name} {s.held[0]}", shows("waiting"), r.queued, ONE, _GET),
     _own("queue cancel", "{s.name} {s.held[0]}", r.empties_queue, r.queued, ONE, _PUT),
     _own("queue retry", "{s.name}", r.readies_n, r.dead, BATCH, _PUT),
+    _own("queue items", "{s.name} dead --limit {s.n}", shows("failed"), r.dead, BATCH, _GET),
+    _own("queue delete-dead", "{s.name} --all", r.empties_queue, r.dead, BATCH, _PUT),
+    _own(
+        "queue discard-all",
+        "{s.name}",
+        lambda s: s.store.kv.queue(s.name).status(s.held[0]).state == "unknown",
+        r.finished,
+        BATCH,
+        _PUT,
+    ),
     _own(
         "compact", "{s.held}", shows("{s.held}"), r.compactable, KEYS, _etcdctl("compaction {s.held}"), LAST
     ),

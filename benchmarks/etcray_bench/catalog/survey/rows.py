@@ -244,6 +244,14 @@ def queued(s: Case) -> list[str]:
     return s.store.kv.queue(s.name).put_many(s.entries.values())
 
 
+def finished(s: Case) -> list[str]:
+    ids = queued(s)
+    with s.store.kv.queue(s.name) as queue:
+        for _ in range(0, s.n, BATCH[-1]):
+            in_threads(lambda message: message.ack(result=1), queue.get_many())
+    return ids
+
+
 def dead(s: Case) -> None:
     with s.store.kv.queue(s.name, max_attempts=1) as queue:
         queue.put_many(s.entries.values())
