@@ -14,7 +14,7 @@ A programming error is neither: it is an `assert`, is never caught, and ends the
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final
+from typing import Any, Final
 
 from etcray_storage.protocol.own_keys import queue_name
 
@@ -214,6 +214,9 @@ class NoRoomError(EtcdError):
         self.prefix = prefix[:QUEUE_PREFIX_BYTES_MAX]
         name = queue_name(self.prefix)
         super().__init__(NO_ROOM.code, f"etcray: no room in queue {name!r}: {_CURE}", NO_ROOM.number)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return (NoRoomError, (self.prefix,))
 
 
 def error_of_answer(number: int, body: bytes) -> EtcdError:

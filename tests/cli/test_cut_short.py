@@ -36,6 +36,7 @@ FINITE = (
     ),
     *(
         "del k",
+        "queue delete-dead q --all",
         "history prune --all",
         "history restore k@1",
         "role grant-permission r read k",

@@ -46,7 +46,7 @@ def instance_of(kind):
         return kind(3, 7)
     parameters = inspect.signature(kind.__init__).parameters.values()
     named = [one for one in list(parameters)[1:] if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)]
-    values = {"Code": Code.NOT_FOUND, "Reach": Reach.UNKNOWN, "int": 7}
+    values = {"Code": Code.NOT_FOUND, "Reach": Reach.UNKNOWN, "int": 7, "bytes": b"q"}
     given = {
         one.name: not one.default if isinstance(one.default, bool) else values.get(one.annotation, one.name)
         for one in named

@@ -36,7 +36,7 @@ from etcray_storage.protocol.commands import (
 )
 from etcray_storage.protocol.limits import CACHE_BYTES
 from etcray_storage.protocol.types import MemberId
-from etcray_storage.protocol.versions import CONTROL_RECORDS
+from etcray_storage.protocol.versions import CONTROL_RECORDS, QUEUE_SPACE
 from tests.elections import LONG_ELECTION_MS, require_same_term
 from tests.member.called import BlockingMember
 from tests.waiting import wait_for
@@ -114,6 +114,8 @@ class LocalCluster:
                 self.campaign(member.id)
         if is_new and self.spec.members:
             self.wait_for_version(upkeep.cluster_version)
+            if upkeep.cluster_version >= QUEUE_SPACE:
+                self._wait_for_quota(upkeep.quota_bytes)
             if self.spec.timing.election_ms >= LONG_ELECTION_MS:
                 self._lasting_term = self.leader().status().term
 
@@ -126,6 +128,13 @@ class LocalCluster:
             return reached == {version} or None
 
         wait_for(is_reached, f"cluster version {version}")
+
+    def _wait_for_quota(self, quota_bytes: int) -> None:
+        """The leader puts the quota into the log by itself. That entry must not come between a test's own."""
+        duties = self.leader()._require_open().duties
+        duties._limit_prefixes(duties.applier.machine)
+        machines = [member._require_open().duties.applier.machine for member in self.board.members.values()]
+        wait_for(lambda: all(one.quota_limits.store_bytes == quota_bytes for one in machines) or None)
 
     def __enter__(self) -> LocalCluster:
         return self
