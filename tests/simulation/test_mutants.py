@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from etcray.raft import leader
+from etcray_bench.simulation import invariants
 from tests.simulation.mutants import MUTANTS, Planted
 from tests.simulation.profiles import profile_named
 from tests.simulation.simulation import run_seed
@@ -22,7 +23,7 @@ CHECKERS = {
         Path(__file__).with_name(f"{name}.py")
         for name in ("checker", "sickness", "simulation", "users", "watchers")
     ),
-    Path(__file__).parents[1] / "raft" / "invariants.py",
+    Path(invariants.__file__),
 }
 
 
