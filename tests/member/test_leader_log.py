@@ -13,6 +13,7 @@ from etcray.member.consensus import leader_log
 from etcray.member.consensus.leader_log import LeaderLog
 from etcray.protocol.raft_events import rows_of
 from etcray.raft.events import Cause, EventKind, RaftEvent, Role
+from etcray.runtime.inventory import OWN_PATHS
 from etcray.support.event_log import LINES_MAX, NOTES_MAX
 from etcray.support.log_files import EventLogReader
 from etcray_storage.protocol.types import NOBODY, Index, MemberId, Term
@@ -110,6 +111,7 @@ def test_endless_attempts_push_out_only_attempts(tmp_path: Path, monkeypatch: py
     assert {ALONE.reason.what, "attempts.log was rotated: older events may have been dropped"} <= reasons
     assert {path.name for path in tmp_path.iterdir()} == {"leader.log", "attempts.log", "attempts.log.1"}
     assert all(path.stat().st_size <= 1_000 for path in tmp_path.iterdir())
+    assert all(re.fullmatch(OWN_PATHS, path.name) for path in tmp_path.iterdir())  # `delete` removes them
 
 
 def test_a_full_queue_is_counted(tmp_path: Path) -> None:

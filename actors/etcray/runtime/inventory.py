@@ -31,7 +31,7 @@ OWN_FOLDERS: Final = r"log|tables|incoming|outgoing|backups|parts|requests|spill
 OWN_PATHS: Final = "|".join(
     (
         r"(identity\.json|purge\.json|QUARANTINE|log/tip)(\.tmp)?|LOCK|BALLAST|last-failure\.txt",
-        r"cluster\.json(\.damaged)?|\.cluster\.json\.\d+|(events|leader)\.log(\.\d+)?",
+        r"cluster\.json(\.damaged)?|\.cluster\.json\.\d+|(events|leader|attempts)\.log(\.\d+)?",
         r"log/(room(-[23])?|log-\d{12}\.journal|(log-\d{12}|spare)\.duckdb(\.(wal|checkpoint|recovery|tmp))*)",
         r"tables/mvcc-(\d{8}\.duckdb|[a-z]+\.(building|work))(\.(wal|checkpoint|recovery|tmp))*",
         r"incoming/incoming-[0-9a-f]+\.part|(outgoing|backups)/snapshot-\d+-\d+\.tar|backups/db",
