@@ -46,7 +46,7 @@ def test_a_task_keeps_only_what_something_still_refers_to(kv, prefix):
         queue.put("item")
         permit, message = kv.semaphore(name, 1, TTL).acquire(), queue.get()
         leases = [lock.place.lease_id, election.place.lease_id, session.lease.id, lease.id]
-        leases += [permit._lease.id, message._holder.lease.id]
+        leases += [permit._lease.id, message.hold.holder.lease.id]
         kv.dict(f"{prefix}leases/")[name.removeprefix(prefix)] = leases
         return lock, election, session, lease, permit, message
 
