@@ -35,5 +35,6 @@ the blocking client.
 
 What it leaves out
 ------------------
-Bounded queues. A server with `--max-txn-ops` below etcd's default of 128 refuses full batches.
+A limit on a queue's length: only the store bounds its size (`etcray_storage.machine.queue_space`).
+A server with `--max-txn-ops` below etcd's default of 128 refuses full batches.
 """
