@@ -10,7 +10,6 @@ from traceback import walk_tb
 from typing import Final
 
 from etcray.client.objects.errors import BrokenProcessError
-from etcray.client.objects.errors import is_permanent as is_permanent
 
 _FATAL_CUDA_ERROR: Final = re.compile(
     r"(CUDA (driver )?error|Triton Error \[CUDA\]): (device-side assert"

@@ -16,7 +16,8 @@ from typing import Any, Final, NamedTuple
 from etcray.client import Client, CodecError, ExhaustedError, NotAnsweredError, UnavailableError
 from etcray.client.core import steps
 from etcray.client.generated.object_base import run
-from etcray.client.workers.failures import breaks_process, free_frames, is_permanent
+from etcray.client.objects.errors import is_permanent
+from etcray.client.workers.failures import breaks_process, free_frames
 from etcray.maps import encoding, records
 from etcray.maps.errors import MapError
 from etcray.maps.options import Options
