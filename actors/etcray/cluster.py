@@ -57,6 +57,7 @@ from etcray.protocol.status import ClusterStatus, Death
 from etcray.runtime import ray_connection, ray_deaths, ray_runtime, run_file
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.ray_runtime import STATUS_SECONDS
+from etcray.support.durations import Seconds, to_seconds
 from etcray.support.job_paths import persistent_location
 from etcray.support.quantities import OFF
 from etcray.support.tick_clock import TickClock
@@ -196,7 +197,7 @@ class Cluster(Membership, Programs):
         listen: str | None = None,
         address: str | None = None,
         *,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
         **options: Unpack[LaunchKeywords],
     ) -> Cluster:
         """Start a cluster, or restart the one in `data_dir`, and wait until it serves (see `wait_ready`).
@@ -267,7 +268,7 @@ class Cluster(Membership, Programs):
                 raise
         return cluster
 
-    def _wait_warning(self, timeout: float | None) -> None:
+    def _wait_warning(self, timeout: Seconds | None) -> None:
         """A program sees no status, so it is warned of a condition that exposes data."""
         for exposed in kinds.SECRETS_EXPOSED.among(self.wait_ready(timeout, tell=_warn).conditions):
             _warn(f"warning: {exposed.message}. {exposed.advice}")
@@ -348,7 +349,7 @@ class Cluster(Membership, Programs):
             return NodeError(f"the supervisor of {self.name!r} cannot start on {where}: {problem}")
         return ClusterNotFoundError(f"the cluster {self.name!r} is no longer running")
 
-    def client(self, timeout: float = 5.0, user: str | None = None, password: str | None = None) -> Client:
+    def client(self, timeout: Seconds = 5.0, user: str | None = None, password: str | None = None) -> Client:
         """A new client that uses the nearest gateway and fails over to the others. While this process is
         connected to Ray, it also finds gateways that start later. It can be passed to Ray tasks, including
         its credentials, and prefers the gateway of the task's node there."""
@@ -358,7 +359,7 @@ class Cluster(Membership, Programs):
         return Client(timeout=timeout, user=user, password=password, **access)._follow(finder)
 
     def async_client(
-        self, timeout: float = 5.0, user: str | None = None, password: str | None = None
+        self, timeout: Seconds = 5.0, user: str | None = None, password: str | None = None
     ) -> AsyncClient:
         """As `client`, for asyncio."""
         from etcray.client import AsyncClient
@@ -379,7 +380,7 @@ class Cluster(Membership, Programs):
         parameters: Parameters | None = None,
         *,
         stale: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
         rows_max: int | None = None,
         time_zone: str | None = None,
     ) -> SqlResult:
@@ -432,13 +433,13 @@ class Cluster(Membership, Programs):
         with ray_connection.calls(self._session):
             return ray_deaths.unreported(self.name)
 
-    def look(self, seconds: float = LOOK_SECONDS) -> ClusterStatus | None:
+    def look(self, seconds: Seconds = LOOK_SECONDS) -> ClusterStatus | None:
         """Like `status`, for polling: None if the supervisor has not responded within `seconds`. The next
         call waits for the same response."""
         with ray_connection.calls(self._session) as ray:
             try:
                 asked = self._asked or self._supervisor.status.remote()
-                answered, _ = ray.wait([asked], timeout=seconds)
+                answered, _ = ray.wait([asked], timeout=to_seconds(seconds))
                 self._asked = None if answered else asked
                 return finding.supported_status(self.name, ray.get(asked)) if answered else None
             except ray.exceptions.OutOfMemoryError:
@@ -467,7 +468,7 @@ class Cluster(Membership, Programs):
 
     def wait_ready(
         self,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
         *,
         watch: Callable[[ClusterStatus | None], None] = lambda status: None,
         tell: Teller = silent,
@@ -485,7 +486,7 @@ class Cluster(Membership, Programs):
         """
         # An explicit timeout is real time. The progress check skips pauses, such as a laptop's sleep.
         clock = time.monotonic if timeout is not None else TickClock(time.monotonic, 2 * LOOK_SECONDS)
-        waiting = Waiting(self.name, clock(), timeout)
+        waiting = Waiting(self.name, clock(), to_seconds(timeout))
         while True:
             status = self.look()
             if status is not None and status.serving and self._owes_changes:
@@ -516,7 +517,7 @@ class Cluster(Membership, Programs):
             self._launched.record = record
             run_file.write(record)
 
-    def configure(self, *, timeout: float = CONFIGURE_SECONDS, **options: Any) -> list[str]:
+    def configure(self, *, timeout: Seconds = CONFIGURE_SECONDS, **options: Any) -> list[str]:
         """Change quotas, compaction, retention or backups without a restart, and store the change. Options
         are as for `launch`: `configure(quota_backend_bytes="8G")`. Returns a line for each changed setting.
 
@@ -524,16 +525,16 @@ class Cluster(Membership, Programs):
         with naming_parameters():
             return self.configure_with(options_from(options), timeout=timeout)
 
-    def configure_with(self, options: LaunchOptions, *, timeout: float = CONFIGURE_SECONDS) -> list[str]:
+    def configure_with(self, options: LaunchOptions, *, timeout: Seconds = CONFIGURE_SECONDS) -> list[str]:
         """As `configure`, with the options as one object."""
         status = self.status()  # raises for a release that is too old
         with ray_connection.calls(self._session):
             if options.backups.directory not in (None, "", OFF):
                 ray_client.check_absolute(options.backups.directory or "")
-            return reconfigure(self._supervisor, status, options, timeout)
+            return reconfigure(self._supervisor, status, options, to_seconds(timeout))
 
     def restart(
-        self, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent, hold_cluster_version: bool = False
+        self, *, timeout: Seconds = CHANGE_SECONDS, tell: Teller = silent, hold_cluster_version: bool = False
     ) -> None:
         """Do a rolling restart of all processes, for example to upgrade. It begins once all members serve.
         `timeout` applies to that wait, and to each process. A cluster to which etcray was shipped keeps that
@@ -548,7 +549,7 @@ class Cluster(Membership, Programs):
                 "warning: this cluster keeps the etcray that its launch shipped; to upgrade, launch it again"
             )
         with ray_connection.calls(self._session):
-            restart(self, timeout, tell, holds=hold_cluster_version)
+            restart(self, to_seconds(timeout), tell, holds=hold_cluster_version)
 
     # --- end ----------------------------------------------------------------------------------
 

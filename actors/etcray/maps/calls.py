@@ -20,6 +20,8 @@ from typing import (
     overload,
 )
 
+from etcray.support.durations import Seconds, to_seconds
+
 if TYPE_CHECKING:
     from etcray.client import AsyncQueue, Client, Queue, QueueStats
     from etcray.maps.errors import MapError
@@ -64,8 +66,8 @@ class MapKeywords(TypedDict, Generic[Item], total=False):
     prune: bool
     retries: int
     retry_exceptions: bool | Sequence[type[BaseException]]
-    retry_delay: float
-    timeout: float | None
+    retry_delay: Seconds
+    timeout: Seconds | None
     max_tasks: int | None
     concurrency: int | None
     rate: float | None
@@ -95,7 +97,7 @@ class BatchCollect(MapKeywords[Item], total=False):
 
 
 class Programs:
-    def client(self, timeout: float = 5.0, user: str | None = None, password: str | None = None) -> Client:
+    def client(self, timeout: Seconds = 5.0, user: str | None = None, password: str | None = None) -> Client:
         raise NotImplementedError
 
     def _ray_access(self, ray_options: Mapping[str, Any]) -> RayAccess:
@@ -184,8 +186,8 @@ class Programs:
         on_error: Literal["raise", "collect"] = "raise",
         retries: int = 3,
         retry_exceptions: bool | Sequence[type[BaseException]] = False,
-        retry_delay: float = 1.0,
-        timeout: float | None = None,
+        retry_delay: Seconds = 1.0,
+        timeout: Seconds | None = None,
         batch_size: int | None = None,
         max_tasks: int | None = None,
         concurrency: int | None = None,
@@ -234,8 +236,8 @@ class Programs:
             on_error=on_error,
             retries=retries,
             retry_exceptions=retry_exceptions,
-            retry_delay=retry_delay,
-            timeout=timeout,
+            retry_delay=to_seconds(retry_delay),
+            timeout=to_seconds(timeout),
             batch_size=batch_size,
             max_tasks=max_tasks,
             concurrency=concurrency,
@@ -436,10 +438,10 @@ class Programs:
         *,
         count: int = 1,
         concurrency: int = 1,
-        time_limit: float | None = None,
+        time_limit: Seconds | None = None,
         rate: int | None = None,
-        per: float = 1.0,
-        grace: float = 10.0,
+        per: Seconds = 1.0,
+        grace: Seconds = 10.0,
         store_results: bool = True,
         ray_options: Mapping[str, Any] | None = None,
     ) -> Workers:
@@ -460,10 +462,10 @@ class Programs:
         steps.positive("count", count)
         options: dict[str, Any] = {
             "concurrency": concurrency,
-            "time_limit": time_limit,
+            "time_limit": to_seconds(time_limit),
             "rate": rate,
-            "per": per,
-            "grace": grace,
+            "per": to_seconds(per),
+            "grace": to_seconds(grace),
             "store_results": store_results,
         }
         AsyncWorker(queue, print, **options)  # checks them

@@ -13,6 +13,7 @@ from etcray.protocol.status import ClusterStatus, MemberReport
 from etcray.runtime import ray_connection
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.ray_runtime import STATUS_SECONDS
+from etcray.support.durations import Seconds, to_seconds
 from etcray_storage.errors import BAD_LEADER_TRANSFEREE
 
 CHANGE_SECONDS: Final = 120.0
@@ -55,7 +56,9 @@ class Membership(ABC):
     @abstractmethod
     def status(self) -> ClusterStatus: ...
 
-    def resize(self, voters: int, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent) -> ClusterStatus:
+    def resize(
+        self, voters: int, *, timeout: Seconds = CHANGE_SECONDS, tell: Teller = silent
+    ) -> ClusterStatus:
         """Resize the running cluster to 1, 3, 5 or 7 voters, one member at a time. New members join as
         learners and are promoted once they have caught up.
 
@@ -71,7 +74,7 @@ class Membership(ABC):
         name: str | None = None,
         *,
         learner: bool = False,
-        timeout: float = CHANGE_SECONDS,
+        timeout: Seconds = CHANGE_SECONDS,
         tell: Teller = silent,
     ) -> MemberReport:
         """Add a member and start it. It is promoted once it has caught up, unless `learner` is set. The name
@@ -81,7 +84,7 @@ class Membership(ABC):
         return next(member for member in status.members if member.name == name)
 
     def remove_member(
-        self, member: str | int, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent
+        self, member: str | int, *, timeout: Seconds = CHANGE_SECONDS, tell: Teller = silent
     ) -> ClusterStatus:
         """Remove a member, by name or ID. A leader transfers leadership first. The member's directory is set
         aside; its ID and name cannot be reused."""
@@ -92,7 +95,7 @@ class Membership(ABC):
         member: str | int,
         name: str | None = None,
         *,
-        timeout: float = CHANGE_SECONDS,
+        timeout: Seconds = CHANGE_SECONDS,
         tell: Teller = silent,
     ) -> ClusterStatus:
         """Add a member, named as by `add_member`, and remove the given voter once the new one votes."""
@@ -100,7 +103,7 @@ class Membership(ABC):
         return self._reach(goal, timeout, tell)
 
     def promote_member(
-        self, member: str | int, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent
+        self, member: str | int, *, timeout: Seconds = CHANGE_SECONDS, tell: Teller = silent
     ) -> ClusterStatus:
         """Promote a learner to a voter once it has caught up."""
         found = goals.find_member(self.status(), member)
@@ -109,7 +112,7 @@ class Membership(ABC):
         return self._reach(goals.Promote(found.id), timeout, tell)
 
     def update_member(
-        self, member: str | int, peer_urls: Sequence[str], *, timeout: float = CHANGE_SECONDS
+        self, member: str | int, peer_urls: Sequence[str], *, timeout: Seconds = CHANGE_SECONDS
     ) -> ClusterStatus:
         """Update the peer URLs in the member list. etcray does not use them to connect members."""
         return self._reach(
@@ -117,7 +120,7 @@ class Membership(ABC):
         )
 
     def move_leader(
-        self, member: str | int, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent
+        self, member: str | int, *, timeout: Seconds = CHANGE_SECONDS, tell: Teller = silent
     ) -> ClusterStatus:
         """Transfer leadership to that voter."""
         try:
@@ -126,12 +129,13 @@ class Membership(ABC):
             raise MembershipError(f"{BAD_LEADER_TRANSFEREE.message}: {error}") from error
         return self._reach(goals.Lead(found.id), timeout, tell)
 
-    def _new_name(self, name: str | None, timeout: float) -> str:
-        name = name or free_name(self.status, timeout)
+    def _new_name(self, name: str | None, timeout: Seconds) -> str:
+        name = name or free_name(self.status, to_seconds(timeout))
         goals.check_new_name(self.status(), name)
         return name
 
-    def _reach(self, goal: goals.Goal, timeout: float, tell: Teller) -> ClusterStatus:
+    def _reach(self, goal: goals.Goal, timeout: Seconds, tell: Teller) -> ClusterStatus:
+        timeout = to_seconds(timeout)
         with ray_connection.calls(self._session) as ray:
             reference = self._supervisor.reach.remote(goals.encode_goal(goal), timeout)
             deadline = time.monotonic() + timeout + STATUS_SECONDS

@@ -20,6 +20,7 @@ from etcray.client.workers.worker import _twin
 from etcray.serve import replica, tasks
 from etcray.serve.connecting import check_names, chosen, connector
 from etcray.serve.consumer import Consumer
+from etcray.support.durations import Seconds, to_seconds
 
 QUEUE_OPTIONS: Final = ("codec", "ttl", "retry_delay", "result_ttl")
 WORKER_OPTIONS: Final = ("time_limit", "rate", "per")
@@ -67,7 +68,7 @@ class TaskAdapter(TaskProcessorAdapter):
         self._consumer = Consumer(
             self._queue,
             self._handlers,
-            options.get("unknown_task_wait", UNKNOWN_TASK_WAIT),
+            to_seconds(options.get("unknown_task_wait", UNKNOWN_TASK_WAIT)),
             concurrency=consumer_concurrency,
             **chosen(options, WORKER_OPTIONS),
         )
@@ -92,9 +93,9 @@ class TaskAdapter(TaskProcessorAdapter):
         self._consumer.prepare(on_death)
         replica.when_configured(deployment, self._consumer.start)
 
-    def stop_consumer(self, timeout: float = 10.0) -> None:
+    def stop_consumer(self, timeout: Seconds = 10.0) -> None:
         """Give the running tasks `timeout` seconds, and then release them without using up an attempt."""
-        self._consumer.stop_within(timeout)
+        self._consumer.stop_within(to_seconds(timeout))
 
     def shutdown(self) -> None:
         """Stop consuming, and close the client."""

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from etcray.client import Client
 from etcray.serve.connecting import connector
+from etcray.support.durations import Seconds, to_seconds
 
 STALE_SECONDS: Final = 10.0
 """A count is used for this long after the next one was due."""
@@ -22,7 +23,8 @@ class QueuePolicy:
 
     Its arguments are the `policy_kwargs`. `options` say how to reach the store, as in `adapter_config`."""
 
-    def __init__(self, queue_name: str, poll_interval_s: float = 1.0, **options: Any) -> None:
+    def __init__(self, queue_name: str, poll_interval_s: Seconds = 1.0, **options: Any) -> None:
+        poll_interval_s = to_seconds(poll_interval_s)
         if not 0 < poll_interval_s < math.inf:
             raise ValueError(f"poll_interval_s must be above 0 seconds, not {poll_interval_s!r}")
         self._name, self._interval = queue_name, poll_interval_s

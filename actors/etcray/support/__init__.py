@@ -13,6 +13,7 @@ older_pickles  lets a class with slots gain fields
 listening      binds the sockets that clients connect to
 own_address    this machine's network address
 quantities     parses and prints sizes and durations
+durations      converts arguments that are seconds or a timedelta
 shell          quotes the words of commands that etcray prints
 spellings      reads the lists, paths and key prefixes that people type
 times          parses the times that options take

@@ -15,6 +15,7 @@ from etcray.gateway.dispatch.dispatcher import OWN_PARTS, Dispatcher
 from etcray.gateway.leader_contact import keep_contact
 from etcray.member.member import Member
 from etcray.protocol.spec import DEFAULT_TIMING, ClientAuth
+from etcray.support.durations import Seconds
 from etcray.testing.gateway import LocalGateway
 from etcray.testing.specs import make_spec
 from etcray.transport.memory import MemoryAddress
@@ -82,7 +83,7 @@ class LocalServer:
                 raise NotReadyError(f"the member is not ready after {READY_SECONDS_MAX:.0f} s")
             time.sleep(POLL_SECONDS)
 
-    def client(self, timeout: float = 5.0, user: str | None = None, password: str | None = None) -> Client:
+    def client(self, timeout: Seconds = 5.0, user: str | None = None, password: str | None = None) -> Client:
         """A new client, which is closed with the server."""
         from etcray.client import Client
 

@@ -23,6 +23,7 @@ from etcray.client.core.steps import Context
 from etcray.client.core.tls import Tls, TlsOptions
 from etcray.client.errors import CallError, EtcrayError, NotFoundError, PreconditionError
 from etcray.client.objects.handles import receipts_of
+from etcray.support.durations import Seconds, to_seconds
 from etcray.support.tls_files import stamps_of
 
 Result = TypeVar("Result")
@@ -36,7 +37,7 @@ class AsyncCaller:
     def __init__(
         self,
         endpoints: str | Sequence[str] = "127.0.0.1:2379",
-        timeout: float = 5.0,
+        timeout: Seconds = 5.0,
         ca: str | None = None,
         cert: str | None = None,
         key: str | None = None,
@@ -50,7 +51,7 @@ class AsyncCaller:
         self._tls_options = TlsOptions(ca, cert, key, insecure_skip_tls_verify, server_cert)
         self._rotation = EndpointRotation(parse_endpoints(endpoints, is_secure=self._tls_options.is_wanted))
         self._finder: gateways.Finder | None = None
-        self.timeout = timeout
+        self.timeout = to_seconds(timeout)
         self._reset_state()
         self._tls.check()
         if self._identity is not None:

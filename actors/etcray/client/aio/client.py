@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import warnings
 from collections.abc import AsyncGenerator
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from etcray.client import results
@@ -42,6 +43,7 @@ from etcray.client.objects.queue_settlement import (
 from etcray.client.sql import Parameters, SqlCall, SqlResult
 from etcray.client.values import Data, key_interval
 from etcray.client.watchers import WatchersCall
+from etcray.support.durations import Seconds, lease_seconds, to_seconds
 from etcray_storage.protocol.limits import MIB
 
 if TYPE_CHECKING:
@@ -53,7 +55,7 @@ class AsyncClient(AsyncCaller):
     The tasks that share it may run in different event loops, each with connections of its own.
 
     `endpoints` is a list or a comma-separated string; when one fails, the next is used. `timeout` bounds each
-    call in seconds, including retries.
+    call in seconds, including retries. Every parameter in seconds also takes a `timedelta`.
 
     `https://` endpoints use TLS, and so do endpoints without a scheme if a TLS argument is given. These are
     paths of PEM files: `ca` is the CA bundle (default: the system's), `cert` and `key` are the client
@@ -134,7 +136,7 @@ class AsyncClient(AsyncCaller):
         self,
         prefix: Data,
         *,
-        max_staleness: float = 10,
+        max_staleness: Seconds = 10,
         when_stale: WhenStale = "read",
         max_bytes: int = 64 * MIB,
     ) -> AsyncCachedView:
@@ -144,7 +146,7 @@ class AsyncClient(AsyncCaller):
         If the view may lack writes that are older than `max_staleness` seconds, a read waits for the store
         (`when_stale="read"`) or raises StaleCacheError at once (`"raise"`). Reads raise CacheTooLargeError
         while the keys need more than `max_bytes` of memory."""
-        return AsyncCachedView(self, prefix, CacheOptions(max_staleness, when_stale, max_bytes))
+        return AsyncCachedView(self, prefix, CacheOptions(to_seconds(max_staleness), when_stale, max_bytes))
 
     def changes(
         self, prefix: Data = "", since: int = 0, *, follow: bool = True, cluster_id: str = ""
@@ -159,9 +161,9 @@ class AsyncClient(AsyncCaller):
         sent while any of them is catching up."""
         self._watches.request_progress()
 
-    async def lease(self, ttl: int, id: LeaseOrId = 0) -> AsyncGrantedLease:
+    async def lease(self, ttl: int | timedelta, id: LeaseOrId = 0) -> AsyncGrantedLease:
         """Grant a lease with a TTL in seconds; with `id` 0 the server chooses the ID."""
-        return await grant(self, ttl, id_of(id))
+        return await grant(self, lease_seconds(ttl), id_of(id))
 
     async def find_lease(self, id: LeaseOrId) -> AsyncGrantedLease:
         """Look up an existing lease. Raises NotFoundError if there is none."""
@@ -171,20 +173,26 @@ class AsyncClient(AsyncCaller):
         """The ids of all leases."""
         return await self._call(calls.leases())
 
-    def session(self, ttl: int = 60, on_lost: OnLost | None = None) -> AsyncSession:
+    def session(self, ttl: int | timedelta = 60, on_lost: OnLost | None = None) -> AsyncSession:
         """A lease that is kept alive; to be used in `async with`."""
-        return AsyncSession(self, ttl, on_lost)
+        return AsyncSession(self, lease_seconds(ttl), on_lost)
 
     def lock(
-        self, name: Data, ttl: int = 10, timeout: float | None = None, session: AsyncSession | None = None
+        self,
+        name: Data,
+        ttl: int | timedelta = 10,
+        timeout: Seconds | None = None,
+        session: AsyncSession | None = None,
     ) -> AsyncLock:
         """A distributed lock. `async with` waits at most `timeout` seconds for it and then raises
         LockTimeoutError. Without a session it has its own lease of `ttl` seconds."""
-        return AsyncLock(self, name, ttl, timeout, session)
+        return AsyncLock(self, name, lease_seconds(ttl), to_seconds(timeout), session)
 
-    def election(self, name: Data, ttl: int = 10, session: AsyncSession | None = None) -> AsyncElection:
+    def election(
+        self, name: Data, ttl: int | timedelta = 10, session: AsyncSession | None = None
+    ) -> AsyncElection:
         """An election of that name. Without a session it has a lease of `ttl` seconds."""
-        return AsyncElection(self, name, ttl, session)
+        return AsyncElection(self, name, lease_seconds(ttl), session)
 
     def dict(self, prefix: str, codec: Codec = "json") -> AsyncDict[Any]:
         """The keys below `prefix` as a dictionary of Python values. `codec="pickle"` stores any object, and
@@ -199,15 +207,15 @@ class AsyncClient(AsyncCaller):
             )
         return handle
 
-    def counter(self, name: str, ttl: float | None = None) -> AsyncCounter:
+    def counter(self, name: str, ttl: Seconds | None = None) -> AsyncCounter:
         """An integer that stays exact under retries and failover. With `ttl`, it expires so many seconds
         after its first addition."""
-        return AsyncCounter(self, name, ttl)
+        return AsyncCounter(self, name, to_seconds(ttl))
 
-    def limiter(self, name: str, rate: int, per: float = 1.0) -> AsyncLimiter:
+    def limiter(self, name: str, rate: int, per: Seconds = 1.0) -> AsyncLimiter:
         """A rate limiter that admits at most `rate` units in any `per` seconds, for each of any number of
         keys."""
-        return AsyncLimiter(self, name, rate, per)
+        return AsyncLimiter(self, name, rate, to_seconds(per))
 
     def state(self, name: str, codec: Codec = "json") -> AsyncState[Any]:
         """The state of a Ray actor: `load` it in the constructor and `save` it after changes. Writes of an
@@ -215,35 +223,36 @@ class AsyncClient(AsyncCaller):
         return AsyncState(self, name, codec)
 
     def semaphore(
-        self, name: str, permits: int, ttl: int = 10, timeout: float | None = None
+        self, name: str, permits: int, ttl: int | timedelta = 10, timeout: Seconds | None = None
     ) -> AsyncSemaphore:
         """A fair semaphore. A dead holder's permit returns after `ttl` seconds. `async with` waits at most
         `timeout` seconds for a permit, and then raises LockTimeoutError."""
-        return AsyncSemaphore(self, name, permits, ttl, timeout)
+        return AsyncSemaphore(self, name, permits, lease_seconds(ttl), to_seconds(timeout))
 
     def barrier(
-        self, name: str, parties: int, ttl: int = 10, join_timeout: float | None = 300
+        self, name: str, parties: int, ttl: int | timedelta = 10, join_timeout: Seconds | None = 300
     ) -> AsyncBarrier:
         """A reusable barrier. It breaks `ttl` seconds after a participant has died, or when fewer than
         `parties` have joined after `join_timeout` seconds of waiting."""
-        return AsyncBarrier(self, name, parties, ttl, join_timeout)
+        return AsyncBarrier(self, name, parties, lease_seconds(ttl), to_seconds(join_timeout))
 
     def queue(
         self,
         name: str,
         codec: Codec = "json",
         *,
-        ttl: int = 10,
+        ttl: int | timedelta = 10,
         max_attempts: int = 5,
-        retry_delay: float = RETRY_DELAY,
+        retry_delay: Seconds = RETRY_DELAY,
         keep_revisions: int | None = None,
-        result_ttl: float | None = RESULT_TTL,
+        result_ttl: Seconds | None = RESULT_TTL,
     ) -> AsyncQueue[Any]:
         """A durable work queue. A dead consumer's messages return after `ttl` seconds. A failed item returns
         after `retry_delay`, which doubles with each failure up to a minute; after `max_attempts` failures it
         becomes a dead letter. With `keep_revisions`, consumers compact the whole store, keeping at least so
         many revisions. The status and result of an item that this handle finishes are kept for `result_ttl`
         seconds; None is for ever."""
+        ttl, retry_delay, result_ttl = lease_seconds(ttl), to_seconds(retry_delay), to_seconds(result_ttl)
         # Stored hashes of `map` jobs have 0 for a handle's default, so no pause is passed as less than 1 ns.
         delay = 0 if retry_delay == RETRY_DELAY else 1e-10 if retry_delay == 0 else retry_delay
         return AsyncQueue(self, name, codec, ttl, max_attempts, delay, keep_revisions, result_ttl)
@@ -258,7 +267,7 @@ class AsyncClient(AsyncCaller):
         parameters: Parameters | None = None,
         *,
         stale: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
         rows_max: int | None = None,
         time_zone: str | None = None,
     ) -> SqlResult:
@@ -272,7 +281,7 @@ class AsyncClient(AsyncCaller):
             query,
             parameters,
             stale=stale,
-            timeout=timeout,
+            timeout=to_seconds(timeout),
             rows_max=rows_max,
             retry_seconds=self.timeout,
             time_zone=time_zone,
@@ -290,13 +299,13 @@ class AsyncClient(AsyncCaller):
         return await LocalCopy(directory).run_in_thread(self.sql)
 
     async def plan_restore(
-        self, prefix: Data, at: When, *, batch_keys: int = steps.TXN_OPS_MAX, timeout: float | None = None
+        self, prefix: Data, at: When, *, batch_keys: int = steps.TXN_OPS_MAX, timeout: Seconds | None = None
     ) -> AsyncRestorePlan:
         """Find the writes that return `prefix` to a past state; the plan's `apply` makes them. `at` is a
         revision, a `datetime`, or an age as a `timedelta`. A transaction has at most `batch_keys` keys, and
         `timeout` bounds each query, as for `sql`. Raises PreconditionError if the history does not know that
         state. Not supported by etcd."""
-        return await plan_restore(self, prefix, at, batch_keys, timeout)
+        return await plan_restore(self, prefix, at, batch_keys, to_seconds(timeout))
 
     @property
     def auth(self) -> AsyncAuth:

@@ -22,6 +22,7 @@ from etcray.client.objects.codecs import Codec
 from etcray.client.objects.handles import MISSING, AsyncOperators
 from etcray.client.objects.updates import DictChange
 from etcray.client.results import KeyValue
+from etcray.support.durations import Seconds, to_seconds
 from etcray_storage.protocol.limits import MIB
 from etcray_storage.protocol.own_keys import RECEIPTS
 
@@ -68,7 +69,7 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         pair = await self._pair(key)
         return default if pair is None else self._value(pair, key, default)
 
-    async def set(self, key: str, value: V, ttl: float | None = None) -> None:
+    async def set(self, key: str, value: V, ttl: Seconds | None = None) -> None:
         """With `ttl`, the entry expires after so many seconds; without, it loses any TTL that it had."""
         await self._run(steps.once(self._context, self._prefix, [], [self.prepare_set(key, value, ttl)]))
 
@@ -80,7 +81,7 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         return {names[pair.key]: self._value(pair, "", None) for pair in await self._pairs_of([*names])}
 
     async def set_many(
-        self, entries: Mapping[str, V] | Iterable[tuple[str, V]], ttl: float | None = None
+        self, entries: Mapping[str, V] | Iterable[tuple[str, V]], ttl: Seconds | None = None
     ) -> None:
         """As `set`, for any number of entries. All values are encoded before the first is stored. Up to 1,000
         entries and 1 MiB are stored atomically; more take several transactions, in order."""
@@ -88,7 +89,7 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
             entries.items() if isinstance(entries, Mapping) else many.listed(entries, "(key, value) pairs")
         )
         encoded = {self._key(key): codecs.encode(value, self._codec) for key, value in pairs}
-        lease = expiry.lease_of(ttl)
+        lease = expiry.lease_of(to_seconds(ttl))
         puts = [Put(key, data, lease=lease) for key, data in encoded.items()]
         await self._run(updates.set_many(self._context, self._prefix, puts))
 
@@ -97,14 +98,14 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         return await self._run(updates.remove(self._context, self._key(key))) is not None
 
     async def modify(
-        self, key: str, function: Callable[[V], V], default: V = MISSING, ttl: float | None = None
+        self, key: str, function: Callable[[V], V], default: V = MISSING, ttl: Seconds | None = None
     ) -> V:
         """Atomically replace the value by `function(value)`, exactly once, and return the new one.
 
         `function` is called again if another writer came first, so it should have no side effects. A missing
         entry counts as `default`, or raises KeyError. The entry keeps its deadline, unless `ttl` sets a new
         one."""
-        full, new, lease = self._key(key), b"", expiry.lease_of(ttl)
+        full, new, lease = self._key(key), b"", expiry.lease_of(to_seconds(ttl))
         initial = None if default is MISSING else codecs.encode(default, self._codec)
 
         def change(pair: KeyValue | None) -> Put:
@@ -119,7 +120,7 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         value: V = codecs.decode(new, self._codec, full)
         return value
 
-    async def setdefault(self, key: str, default: Any = None, ttl: float | None = None) -> Any:
+    async def setdefault(self, key: str, default: Any = None, ttl: Seconds | None = None) -> Any:
         """Atomic: concurrent callers all get the same value. `ttl` applies only if this call sets it."""
         full, put = self._key(key), self.prepare_set(key, default, ttl)
         if ttl is None:  # as a rule the entry exists, and a read is cheaper
@@ -164,11 +165,11 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
     async def clear(self) -> None:
         await self._run(updates.clear_entries(self._context, self._prefix))
 
-    def prepare_set(self, key: str, value: V, ttl: float | None = None) -> Put:
+    def prepare_set(self, key: str, value: V, ttl: Seconds | None = None) -> Put:
         """The write as an operation for `Message.ack`, `State.save` or a transaction. `ttl` counts from the
         commit."""
         full, data = self._key(key), codecs.encode(value, self._codec)
-        return Put(full, data) if ttl is None else Put(full, data, lease=expiry.lease_of(ttl))
+        return Put(full, data) if ttl is None else Put(full, data, lease=expiry.lease_of(to_seconds(ttl)))
 
     def watch(self, key: str | None = None, *, start_revision: int = 0) -> AsyncDictWatch[V]:
         """The changes of all entries, or of one. Use it in `async with`, like the client's `watch`."""
@@ -179,11 +180,11 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         return AsyncDictWatch(watch, self._prefix, self._codec)
 
     def cached(
-        self, *, max_staleness: float = 10, when_stale: WhenStale = "read", max_bytes: int = 64 * MIB
+        self, *, max_staleness: Seconds = 10, when_stale: WhenStale = "read", max_bytes: int = 64 * MIB
     ) -> AsyncCachedDict[V]:
         """The same dictionary, read from this process's memory. The arguments are those of
         `Client.cached`."""
-        options = CacheOptions(max_staleness, when_stale, max_bytes)
+        options = CacheOptions(to_seconds(max_staleness), when_stale, max_bytes)
         return AsyncCachedDict(self._client, self.prefix, self._codec, options)
 
 

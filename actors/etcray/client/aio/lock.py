@@ -31,6 +31,7 @@ from etcray.client.errors import (
 from etcray.client.objects.handles import SingleUser
 from etcray.client.results import KeyValue
 from etcray.client.values import Data
+from etcray.support.durations import Seconds, to_seconds
 from etcray_storage.errors import Code
 
 
@@ -93,14 +94,14 @@ class AsyncLock(_Contender):
         self._was_lost = False
         """Whether the last `release` found the lock lost."""
 
-    async def acquire(self, timeout: float | None = None) -> bool:
+    async def acquire(self, timeout: Seconds | None = None) -> bool:
         """Return True once the lock is held, or False after `timeout` seconds; 0 tries once.
 
         Raises LeaseLostError if the lease is lost while waiting.
         """
         self._attempt.claim()
         try:
-            return await self._acquire(timeout)
+            return await self._acquire(to_seconds(timeout))
         finally:
             if self._place is None:
                 self._attempt.release()

@@ -34,6 +34,7 @@ from etcray.client.objects.queue_states import (
     Hold,
     Holder,
 )
+from etcray.support.durations import Seconds, to_seconds
 
 V = TypeVar("V")
 
@@ -101,16 +102,16 @@ class AsyncMessage(Generic[V]):
             raise
         return await self._queue._end(self.hold, Done(encoded), operations, compare)
 
-    async def nack(self, error: str = "", delay: float | None = None) -> None:
+    async def nack(self, error: str = "", delay: Seconds | None = None) -> None:
         """Return the item to the queue after `delay` seconds (default: the queue's `retry_delay`, doubled for
         each earlier failure), or make it a dead letter if this was its last attempt. Raises FencedError as
         `ack` does."""
-        await self._queue._end(self.hold, Failed(str(error), delay=delay))
+        await self._queue._end(self.hold, Failed(str(error), delay=to_seconds(delay)))
 
-    async def release(self, delay: float = 0) -> None:
+    async def release(self, delay: Seconds = 0) -> None:
         """Return the item to the queue after `delay` seconds, without using up an attempt. Raises FencedError
         as `ack` does."""
-        await self._queue._end(self.hold, Released(delay))
+        await self._queue._end(self.hold, Released(to_seconds(delay)))
 
     async def __aenter__(self) -> Self:
         return self

@@ -45,6 +45,7 @@ from etcray.client.objects.queue_states import (
     Hold,
 )
 from etcray.client.objects.queue_status import ItemStatus
+from etcray.support.durations import Seconds, to_seconds
 from etcray_storage.errors import Code
 
 V = TypeVar("V")
@@ -87,10 +88,10 @@ class AsyncQueue(AsyncHandle, Generic[V]):
     # --- producers --------------------------------------------------------------------------------
 
     def _new_items(
-        self, values: Iterable[V], delay: float, ids: Iterable[str] | None = None, priority: int = 0
+        self, values: Iterable[V], delay: Seconds, ids: Iterable[str] | None = None, priority: int = 0
     ) -> tuple[list[tuple[bytes, Item]], int | None]:
         """Names and items, and when they are due. A handle's names grow even if its clock is set back."""
-        wait_ns = delay_ns(delay)
+        wait_ns = delay_ns(to_seconds(delay))
         items = [queue_items.new_item(value, self._codec) for value in listed(values, "items")]
         first = max(self._context.wall_ns(), self._newest_ns + 1)
         self._newest_ns = first + len(items)
@@ -100,7 +101,7 @@ class AsyncQueue(AsyncHandle, Generic[V]):
         return list(zip(names, items, strict=True)), first + wait_ns if wait_ns else None
 
     async def put(
-        self, value: V, delay: float = 0, *, id: str | None = None, priority: int = 0, exist_ok: bool = True
+        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, exist_ok: bool = True
     ) -> str:
         """Add an item, exactly once, and return its id. It is not delivered for `delay` seconds. Items with a
         higher `priority`, from 0 to 9, are delivered first. If the queue knows the `id`, and that item was
@@ -122,7 +123,7 @@ class AsyncQueue(AsyncHandle, Generic[V]):
     async def put_many(
         self,
         values: Iterable[V],
-        delay: float = 0,
+        delay: Seconds = 0,
         *,
         ids: Iterable[str] | None = None,
         priority: int = 0,
@@ -146,28 +147,28 @@ class AsyncQueue(AsyncHandle, Generic[V]):
             raise ItemExistsError(Code.ALREADY_EXISTS, message, tuple(known))
 
     def prepare_put(
-        self, value: V, delay: float = 0, *, id: str | None = None, priority: int = 0
+        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0
     ) -> Operation:
         """The put as an operation for `Message.ack`, `State.save` or a transaction. Use it once, and name an
         id only once in a transaction."""
         return self.prepare_put_many([value], delay, ids=None if id is None else [id], priority=priority)[0]
 
     def prepare_put_many(
-        self, values: Iterable[V], delay: float = 0, *, ids: Iterable[str] | None = None, priority: int = 0
+        self, values: Iterable[V], delay: Seconds = 0, *, ids: Iterable[str] | None = None, priority: int = 0
     ) -> list[Operation]:
         """As `prepare_put`, and as cheap as `put_many`. Use all the operations in one transaction."""
         entries = queue_calls.puts_of(self._layout, *self._new_items(values, delay, ids, priority))
         return [put for entry in entries for put in entry]
 
     def _puts_if_new(
-        self, values: Iterable[V], delay: float, key: Callable[[V], object] | None
+        self, values: Iterable[V], delay: Seconds, key: Callable[[V], object] | None
     ) -> list[steps.IfAbsent]:
         items = listed(values, "items")
         identities = items if key is None else map(key, items)
         return queue_calls.puts_if_new(self._layout, identities, *self._new_items(items, delay))
 
     async def put_new(
-        self, values: Iterable[V], delay: float = 0, *, key: Callable[[V], object] | None = None
+        self, values: Iterable[V], delay: Seconds = 0, *, key: Callable[[V], object] | None = None
     ) -> int:
         """Add the values that no `put_new` has added before, and return how many those were. Items are the
         same if their JSON is, or that of `key(value)`. The queue remembers them until `clear_seen`; it does
@@ -176,7 +177,7 @@ class AsyncQueue(AsyncHandle, Generic[V]):
         return await self._run(queue_calls.put_new(self._context, self._layout, puts))
 
     def prepare_put_new(
-        self, values: Iterable[V], delay: float = 0, *, key: Callable[[V], object] | None = None
+        self, values: Iterable[V], delay: Seconds = 0, *, key: Callable[[V], object] | None = None
     ) -> list[Operation]:
         """`put_new` as operations for `Message.ack` or `State.save`, which take about 2,000 small items, or
         for a transaction, which takes about 120."""
@@ -189,9 +190,10 @@ class AsyncQueue(AsyncHandle, Generic[V]):
         a result that this handle cannot decode."""
         return await self._run(queue_status.status(self._context, self._layout, self._codec, id))
 
-    async def result(self, id: str, timeout: float | None = None) -> Any:
+    async def result(self, id: str, timeout: Seconds | None = None) -> Any:
         """Wait until the item is done, and return its result. Raises ItemFailedError, ItemCancelledError,
         ItemNotFoundError, and ResultTimeoutError after `timeout` seconds."""
+        timeout = to_seconds(timeout)
         return await self._run(queue_status.result(self._context, self._layout, self._codec, id, timeout))
 
     async def cancel(self, id: str) -> bool:
@@ -210,18 +212,19 @@ class AsyncQueue(AsyncHandle, Generic[V]):
 
     # --- consumers --------------------------------------------------------------------------------
 
-    async def get(self, timeout: float | None = None) -> AsyncMessage[V] | None:
+    async def get(self, timeout: Seconds | None = None) -> AsyncMessage[V] | None:
         """The next message, or None if there is none for `timeout` seconds."""
+        timeout = to_seconds(timeout)
         self._context.deadline(timeout)
         return await batching.get(self._client, self._consumer, self._claim, self._give_back, timeout)
 
     async def get_many(
-        self, limit: int = BATCH_ITEMS_MAX, timeout: float | None = None
+        self, limit: int = BATCH_ITEMS_MAX, timeout: Seconds | None = None
     ) -> list[AsyncMessage[V]]:
         """From 1 to `limit` (at most 100) messages as soon as there are any; none after `timeout` seconds."""
         if steps.positive("limit", limit) > BATCH_ITEMS_MAX:
             raise ValueError(f"limit must be at most {BATCH_ITEMS_MAX}, the size of a transaction: {limit}")
-        return await self._claim(Demand(lambda: limit), timeout)
+        return await self._claim(Demand(lambda: limit), to_seconds(timeout))
 
     async def drain(self) -> AsyncGenerator[AsyncMessage[V], None]:
         """Yield messages until every item is acknowledged or dead. If other consumers hold the last items,
@@ -317,9 +320,9 @@ class AsyncQueue(AsyncHandle, Generic[V]):
 
     # --- administration ---------------------------------------------------------------------------
 
-    async def join(self, timeout: float | None = None) -> bool:
+    async def join(self, timeout: Seconds | None = None) -> bool:
         """Wait until every item is acknowledged or dead. False if `timeout` seconds pass first."""
-        return await self._run(queue_calls.join(self._context, self._layout, timeout))
+        return await self._run(queue_calls.join(self._context, self._layout, to_seconds(timeout)))
 
     async def stats(self) -> QueueStats:
         return await self._run(queue_calls.stats(self._context, self._layout, self.name))

@@ -19,6 +19,7 @@ from etcray.client.errors import EtcrayError, LeaseLostError, LockLostError
 from etcray.client.objects import permits
 from etcray.client.objects.handles import enter_block, exit_block, held_in_block
 from etcray.client.objects.rounds import Participant
+from etcray.support.durations import Seconds, to_seconds
 from etcray_storage.errors import Code
 
 
@@ -42,11 +43,11 @@ class AsyncSemaphore(AsyncHandle):
         self._ttl = steps.positive("ttl", ttl)
         self._timeout = timeout
 
-    async def acquire(self, timeout: float | None = None) -> AsyncPermit:
+    async def acquire(self, timeout: Seconds | None = None) -> AsyncPermit:
         """Raises LockTimeoutError after `timeout` seconds (default: the semaphore's; 0 only tries), or
         LeaseLostError if the lease is lost while waiting."""
         context = self._context
-        deadline = context.deadline(self._timeout if timeout is None else timeout)
+        deadline = context.deadline(self._timeout if timeout is None else to_seconds(timeout))
         loan = Loan(context, self._ttl, is_patient=True)
         protocol = permits.acquire(context, self._prefix, self.permits, loan, this_process(), deadline)
         try:
@@ -139,9 +140,10 @@ class AsyncBarrier(AsyncHandle):
         self._ttl = steps.positive("ttl", ttl)
         self._join_timeout = join_timeout
 
-    async def wait(self, timeout: float | None = None) -> int:
+    async def wait(self, timeout: Seconds | None = None) -> int:
         """Returns your order of arrival in this round, from 0. Raises BarrierBrokenError if a participant
         has died, failed or timed out; your own `timeout` breaks the barrier too."""
+        timeout = to_seconds(timeout)
         participant: Participant | None = held_in_block(self)
         if participant is not None:
             return await self._run(participant.wait(timeout, self._join_timeout))

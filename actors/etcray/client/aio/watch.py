@@ -16,6 +16,7 @@ from etcray.client.core.retry import EndpointRotation
 from etcray.client.core.watching import ClientWatches, WatchBatch, WatchEvent, WatchOptions, WatchState
 from etcray.client.errors import CallError, InvalidRequestError, Reach, UnavailableError, WatchCancelledError
 from etcray.client.values import Data
+from etcray.support.durations import Seconds, to_seconds
 from etcray_storage.errors import Code
 
 
@@ -148,7 +149,7 @@ class AsyncWatch(ProcessBound):
             raise state.error
         return self
 
-    async def next_batch(self, timeout: float | None = None) -> WatchBatch | None:
+    async def next_batch(self, timeout: Seconds | None = None) -> WatchBatch | None:
         """The next batch of events, or a progress notification. None after `timeout` seconds.
 
         Raises WatchCancelledError after `cancel`, CompactedError or another error that ended the watch, and
@@ -158,7 +159,7 @@ class AsyncWatch(ProcessBound):
         if not self._state.was_created and self._state.error is None:
             await self.started()
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(to_seconds(timeout)):
                 while True:
                     batch = self._state.take()
                     if batch is not None:

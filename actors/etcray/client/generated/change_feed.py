@@ -22,6 +22,7 @@ from etcray.client.results import RangeResult
 from etcray.client.sql import Parameters, SqlResult
 from etcray.client.sync.watch import Watch
 from etcray.client.values import Data, to_bytes
+from etcray.support.durations import Seconds, to_seconds
 
 PACE_SECONDS: Final = 0.2
 """The minimum interval between queries for live changes, so that a busy prefix does not occupy a SQL
@@ -75,10 +76,10 @@ class Changes:
         """The cluster that `revision` belongs to. Pass it with `since`, to detect a restore."""
         return self._cursor.lineage.cluster_id
 
-    def poll(self, timeout: float | None = None) -> Change | None:
+    def poll(self, timeout: Seconds | None = None) -> Change | None:
         """The next change. None if there is none within about `timeout` seconds, or at the end of a feed that
         does not follow. Raises WatchCancelledError if the client is closed while this waits."""
-        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        deadline = math.inf if timeout is None else time.monotonic() + to_seconds(timeout)
         cursor, is_first = self._cursor, True
         while (change := cursor.take()) is None:
             if (cursor.is_caught_up and not self._follow) or (not is_first and time.monotonic() >= deadline):

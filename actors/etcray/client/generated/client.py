@@ -6,6 +6,7 @@ from __future__ import annotations
 import builtins
 import warnings
 from collections.abc import Generator
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from etcray.client import results
@@ -43,6 +44,7 @@ from etcray.client.sql import Parameters, SqlCall, SqlResult
 from etcray.client.sync.watch import Watch
 from etcray.client.values import Data, key_interval
 from etcray.client.watchers import WatchersCall
+from etcray.support.durations import Seconds, lease_seconds, to_seconds
 from etcray_storage.protocol.limits import MIB
 
 if TYPE_CHECKING:
@@ -53,7 +55,7 @@ class Client(Caller):
     """A client for threads. It connects on first use; `close` it, or use it in `with`.
 
     `endpoints` is a list or a comma-separated string; when one fails, the next is used. `timeout` bounds each
-    call in seconds, including retries.
+    call in seconds, including retries. Every parameter in seconds also takes a `timedelta`.
 
     `https://` endpoints use TLS, and so do endpoints without a scheme if a TLS argument is given. These are
     paths of PEM files: `ca` is the CA bundle (default: the system's), `cert` and `key` are the client
@@ -130,7 +132,7 @@ class Client(Caller):
         self,
         prefix: Data,
         *,
-        max_staleness: float = 10,
+        max_staleness: Seconds = 10,
         when_stale: WhenStale = "read",
         max_bytes: int = 64 * MIB,
     ) -> CachedView:
@@ -140,7 +142,7 @@ class Client(Caller):
         If the view may lack writes that are older than `max_staleness` seconds, a read waits for the store
         (`when_stale="read"`) or raises StaleCacheError at once (`"raise"`). Reads raise CacheTooLargeError
         while the keys need more than `max_bytes` of memory."""
-        return CachedView(self, prefix, CacheOptions(max_staleness, when_stale, max_bytes))
+        return CachedView(self, prefix, CacheOptions(to_seconds(max_staleness), when_stale, max_bytes))
 
     def changes(
         self, prefix: Data = "", since: int = 0, *, follow: bool = True, cluster_id: str = ""
@@ -155,9 +157,9 @@ class Client(Caller):
         sent while any of them is catching up."""
         self._watches.request_progress()
 
-    def lease(self, ttl: int, id: LeaseOrId = 0) -> GrantedLease:
+    def lease(self, ttl: int | timedelta, id: LeaseOrId = 0) -> GrantedLease:
         """Grant a lease with a TTL in seconds; with `id` 0 the server chooses the ID."""
-        return grant(self, ttl, id_of(id))
+        return grant(self, lease_seconds(ttl), id_of(id))
 
     def find_lease(self, id: LeaseOrId) -> GrantedLease:
         """Look up an existing lease. Raises NotFoundError if there is none."""
@@ -167,20 +169,24 @@ class Client(Caller):
         """The ids of all leases."""
         return self._call(calls.leases())
 
-    def session(self, ttl: int = 60, on_lost: OnLost | None = None) -> Session:
+    def session(self, ttl: int | timedelta = 60, on_lost: OnLost | None = None) -> Session:
         """A lease that is kept alive; to be used in `with`."""
-        return Session(self, ttl, on_lost)
+        return Session(self, lease_seconds(ttl), on_lost)
 
     def lock(
-        self, name: Data, ttl: int = 10, timeout: float | None = None, session: Session | None = None
+        self,
+        name: Data,
+        ttl: int | timedelta = 10,
+        timeout: Seconds | None = None,
+        session: Session | None = None,
     ) -> Lock:
         """A distributed lock. `with` waits at most `timeout` seconds for it and then raises
         LockTimeoutError. Without a session it has its own lease of `ttl` seconds."""
-        return Lock(self, name, ttl, timeout, session)
+        return Lock(self, name, lease_seconds(ttl), to_seconds(timeout), session)
 
-    def election(self, name: Data, ttl: int = 10, session: Session | None = None) -> Election:
+    def election(self, name: Data, ttl: int | timedelta = 10, session: Session | None = None) -> Election:
         """An election of that name. Without a session it has a lease of `ttl` seconds."""
-        return Election(self, name, ttl, session)
+        return Election(self, name, lease_seconds(ttl), session)
 
     def dict(self, prefix: str, codec: Codec = "json") -> Dict[Any]:
         """The keys below `prefix` as a dictionary of Python values. `codec="pickle"` stores any object, and
@@ -195,47 +201,52 @@ class Client(Caller):
             )
         return handle
 
-    def counter(self, name: str, ttl: float | None = None) -> Counter:
+    def counter(self, name: str, ttl: Seconds | None = None) -> Counter:
         """An integer that stays exact under retries and failover. With `ttl`, it expires so many seconds
         after its first addition."""
-        return Counter(self, name, ttl)
+        return Counter(self, name, to_seconds(ttl))
 
-    def limiter(self, name: str, rate: int, per: float = 1.0) -> Limiter:
+    def limiter(self, name: str, rate: int, per: Seconds = 1.0) -> Limiter:
         """A rate limiter that admits at most `rate` units in any `per` seconds, for each of any number of
         keys."""
-        return Limiter(self, name, rate, per)
+        return Limiter(self, name, rate, to_seconds(per))
 
     def state(self, name: str, codec: Codec = "json") -> State[Any]:
         """The state of a Ray actor: `load` it in the constructor and `save` it after changes. Writes of an
         earlier incarnation are refused."""
         return State(self, name, codec)
 
-    def semaphore(self, name: str, permits: int, ttl: int = 10, timeout: float | None = None) -> Semaphore:
+    def semaphore(
+        self, name: str, permits: int, ttl: int | timedelta = 10, timeout: Seconds | None = None
+    ) -> Semaphore:
         """A fair semaphore. A dead holder's permit returns after `ttl` seconds. `with` waits at most
         `timeout` seconds for a permit, and then raises LockTimeoutError."""
-        return Semaphore(self, name, permits, ttl, timeout)
+        return Semaphore(self, name, permits, lease_seconds(ttl), to_seconds(timeout))
 
-    def barrier(self, name: str, parties: int, ttl: int = 10, join_timeout: float | None = 300) -> Barrier:
+    def barrier(
+        self, name: str, parties: int, ttl: int | timedelta = 10, join_timeout: Seconds | None = 300
+    ) -> Barrier:
         """A reusable barrier. It breaks `ttl` seconds after a participant has died, or when fewer than
         `parties` have joined after `join_timeout` seconds of waiting."""
-        return Barrier(self, name, parties, ttl, join_timeout)
+        return Barrier(self, name, parties, lease_seconds(ttl), to_seconds(join_timeout))
 
     def queue(
         self,
         name: str,
         codec: Codec = "json",
         *,
-        ttl: int = 10,
+        ttl: int | timedelta = 10,
         max_attempts: int = 5,
-        retry_delay: float = RETRY_DELAY,
+        retry_delay: Seconds = RETRY_DELAY,
         keep_revisions: int | None = None,
-        result_ttl: float | None = RESULT_TTL,
+        result_ttl: Seconds | None = RESULT_TTL,
     ) -> Queue[Any]:
         """A durable work queue. A dead consumer's messages return after `ttl` seconds. A failed item returns
         after `retry_delay`, which doubles with each failure up to a minute; after `max_attempts` failures it
         becomes a dead letter. With `keep_revisions`, consumers compact the whole store, keeping at least so
         many revisions. The status and result of an item that this handle finishes are kept for `result_ttl`
         seconds; None is for ever."""
+        ttl, retry_delay, result_ttl = lease_seconds(ttl), to_seconds(retry_delay), to_seconds(result_ttl)
         # Stored hashes of `map` jobs have 0 for a handle's default, so no pause is passed as less than 1 ns.
         delay = 0 if retry_delay == RETRY_DELAY else 1e-10 if retry_delay == 0 else retry_delay
         return Queue(self, name, codec, ttl, max_attempts, delay, keep_revisions, result_ttl)
@@ -250,7 +261,7 @@ class Client(Caller):
         parameters: Parameters | None = None,
         *,
         stale: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
         rows_max: int | None = None,
         time_zone: str | None = None,
     ) -> SqlResult:
@@ -263,7 +274,7 @@ class Client(Caller):
             query,
             parameters,
             stale=stale,
-            timeout=timeout,
+            timeout=to_seconds(timeout),
             rows_max=rows_max,
             retry_seconds=self.timeout,
             time_zone=time_zone,
@@ -279,13 +290,13 @@ class Client(Caller):
         return LocalCopy(directory).run(self.sql)
 
     def plan_restore(
-        self, prefix: Data, at: When, *, batch_keys: int = steps.TXN_OPS_MAX, timeout: float | None = None
+        self, prefix: Data, at: When, *, batch_keys: int = steps.TXN_OPS_MAX, timeout: Seconds | None = None
     ) -> RestorePlan:
         """Find the writes that return `prefix` to a past state; the plan's `apply` makes them. `at` is a
         revision, a `datetime`, or an age as a `timedelta`. A transaction has at most `batch_keys` keys, and
         `timeout` bounds each query, as for `sql`. Raises PreconditionError if the history does not know that
         state. Not supported by etcd."""
-        return plan_restore(self, prefix, at, batch_keys, timeout)
+        return plan_restore(self, prefix, at, batch_keys, to_seconds(timeout))
 
     @property
     def auth(self) -> Auth:

@@ -32,6 +32,7 @@ from etcray.client.results import KeyValue
 from etcray.client.sync.keep_alive import Owner
 from etcray.client.sync.watch import Watch
 from etcray.client.values import Data
+from etcray.support.durations import Seconds, to_seconds
 from etcray_storage.errors import Code
 
 
@@ -93,14 +94,14 @@ class Lock(_Contender):
         self._was_lost = False
         """Whether the last `release` found the lock lost."""
 
-    def acquire(self, timeout: float | None = None) -> bool:
+    def acquire(self, timeout: Seconds | None = None) -> bool:
         """Return True once the lock is held, or False after `timeout` seconds; 0 tries once.
 
         Raises LeaseLostError if the lease is lost while waiting.
         """
         self._attempt.claim()
         try:
-            return self._acquire(timeout)
+            return self._acquire(to_seconds(timeout))
         finally:
             if self._place is None:
                 self._attempt.release()

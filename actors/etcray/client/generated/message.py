@@ -35,6 +35,7 @@ from etcray.client.objects.queue_states import (
     Hold,
     Holder,
 )
+from etcray.support.durations import Seconds, to_seconds
 
 V = TypeVar("V")
 
@@ -100,16 +101,16 @@ class Message(Generic[V]):
             raise
         return self._queue._end(self.hold, Done(encoded), operations, compare)
 
-    def nack(self, error: str = "", delay: float | None = None) -> None:
+    def nack(self, error: str = "", delay: Seconds | None = None) -> None:
         """Return the item to the queue after `delay` seconds (default: the queue's `retry_delay`, doubled for
         each earlier failure), or make it a dead letter if this was its last attempt. Raises FencedError as
         `ack` does."""
-        self._queue._end(self.hold, Failed(str(error), delay=delay))
+        self._queue._end(self.hold, Failed(str(error), delay=to_seconds(delay)))
 
-    def release(self, delay: float = 0) -> None:
+    def release(self, delay: Seconds = 0) -> None:
         """Return the item to the queue after `delay` seconds, without using up an attempt. Raises FencedError
         as `ack` does."""
-        self._queue._end(self.hold, Released(delay))
+        self._queue._end(self.hold, Released(to_seconds(delay)))
 
     def __enter__(self) -> Self:
         return self

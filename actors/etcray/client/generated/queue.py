@@ -46,6 +46,7 @@ from etcray.client.objects.queue_states import (
 )
 from etcray.client.objects.queue_status import ItemStatus
 from etcray.client.sync.background import run_to_end
+from etcray.support.durations import Seconds, to_seconds
 from etcray_storage.errors import Code
 
 V = TypeVar("V")
@@ -88,10 +89,10 @@ class Queue(Handle, Generic[V]):
     # --- producers --------------------------------------------------------------------------------
 
     def _new_items(
-        self, values: Iterable[V], delay: float, ids: Iterable[str] | None = None, priority: int = 0
+        self, values: Iterable[V], delay: Seconds, ids: Iterable[str] | None = None, priority: int = 0
     ) -> tuple[list[tuple[bytes, Item]], int | None]:
         """Names and items, and when they are due. A handle's names grow even if its clock is set back."""
-        wait_ns = delay_ns(delay)
+        wait_ns = delay_ns(to_seconds(delay))
         items = [queue_items.new_item(value, self._codec) for value in listed(values, "items")]
         first = max(self._context.wall_ns(), self._newest_ns + 1)
         self._newest_ns = first + len(items)
@@ -101,7 +102,7 @@ class Queue(Handle, Generic[V]):
         return list(zip(names, items, strict=True)), first + wait_ns if wait_ns else None
 
     def put(
-        self, value: V, delay: float = 0, *, id: str | None = None, priority: int = 0, exist_ok: bool = True
+        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, exist_ok: bool = True
     ) -> str:
         """Add an item, exactly once, and return its id. It is not delivered for `delay` seconds. Items with a
         higher `priority`, from 0 to 9, are delivered first. If the queue knows the `id`, and that item was
@@ -123,7 +124,7 @@ class Queue(Handle, Generic[V]):
     def put_many(
         self,
         values: Iterable[V],
-        delay: float = 0,
+        delay: Seconds = 0,
         *,
         ids: Iterable[str] | None = None,
         priority: int = 0,
@@ -147,28 +148,28 @@ class Queue(Handle, Generic[V]):
             raise ItemExistsError(Code.ALREADY_EXISTS, message, tuple(known))
 
     def prepare_put(
-        self, value: V, delay: float = 0, *, id: str | None = None, priority: int = 0
+        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0
     ) -> Operation:
         """The put as an operation for `Message.ack`, `State.save` or a transaction. Use it once, and name an
         id only once in a transaction."""
         return self.prepare_put_many([value], delay, ids=None if id is None else [id], priority=priority)[0]
 
     def prepare_put_many(
-        self, values: Iterable[V], delay: float = 0, *, ids: Iterable[str] | None = None, priority: int = 0
+        self, values: Iterable[V], delay: Seconds = 0, *, ids: Iterable[str] | None = None, priority: int = 0
     ) -> list[Operation]:
         """As `prepare_put`, and as cheap as `put_many`. Use all the operations in one transaction."""
         entries = queue_calls.puts_of(self._layout, *self._new_items(values, delay, ids, priority))
         return [put for entry in entries for put in entry]
 
     def _puts_if_new(
-        self, values: Iterable[V], delay: float, key: Callable[[V], object] | None
+        self, values: Iterable[V], delay: Seconds, key: Callable[[V], object] | None
     ) -> list[steps.IfAbsent]:
         items = listed(values, "items")
         identities = items if key is None else map(key, items)
         return queue_calls.puts_if_new(self._layout, identities, *self._new_items(items, delay))
 
     def put_new(
-        self, values: Iterable[V], delay: float = 0, *, key: Callable[[V], object] | None = None
+        self, values: Iterable[V], delay: Seconds = 0, *, key: Callable[[V], object] | None = None
     ) -> int:
         """Add the values that no `put_new` has added before, and return how many those were. Items are the
         same if their JSON is, or that of `key(value)`. The queue remembers them until `clear_seen`; it does
@@ -177,7 +178,7 @@ class Queue(Handle, Generic[V]):
         return self._run(queue_calls.put_new(self._context, self._layout, puts))
 
     def prepare_put_new(
-        self, values: Iterable[V], delay: float = 0, *, key: Callable[[V], object] | None = None
+        self, values: Iterable[V], delay: Seconds = 0, *, key: Callable[[V], object] | None = None
     ) -> list[Operation]:
         """`put_new` as operations for `Message.ack` or `State.save`, which take about 2,000 small items, or
         for a transaction, which takes about 120."""
@@ -190,9 +191,10 @@ class Queue(Handle, Generic[V]):
         a result that this handle cannot decode."""
         return self._run(queue_status.status(self._context, self._layout, self._codec, id))
 
-    def result(self, id: str, timeout: float | None = None) -> Any:
+    def result(self, id: str, timeout: Seconds | None = None) -> Any:
         """Wait until the item is done, and return its result. Raises ItemFailedError, ItemCancelledError,
         ItemNotFoundError, and ResultTimeoutError after `timeout` seconds."""
+        timeout = to_seconds(timeout)
         return self._run(queue_status.result(self._context, self._layout, self._codec, id, timeout))
 
     def cancel(self, id: str) -> bool:
@@ -211,16 +213,17 @@ class Queue(Handle, Generic[V]):
 
     # --- consumers --------------------------------------------------------------------------------
 
-    def get(self, timeout: float | None = None) -> Message[V] | None:
+    def get(self, timeout: Seconds | None = None) -> Message[V] | None:
         """The next message, or None if there is none for `timeout` seconds."""
+        timeout = to_seconds(timeout)
         self._context.deadline(timeout)
         return batching.get(self._client, self._consumer, self._claim, self._give_back, timeout)
 
-    def get_many(self, limit: int = BATCH_ITEMS_MAX, timeout: float | None = None) -> list[Message[V]]:
+    def get_many(self, limit: int = BATCH_ITEMS_MAX, timeout: Seconds | None = None) -> list[Message[V]]:
         """From 1 to `limit` (at most 100) messages as soon as there are any; none after `timeout` seconds."""
         if steps.positive("limit", limit) > BATCH_ITEMS_MAX:
             raise ValueError(f"limit must be at most {BATCH_ITEMS_MAX}, the size of a transaction: {limit}")
-        return self._claim(Demand(lambda: limit), timeout)
+        return self._claim(Demand(lambda: limit), to_seconds(timeout))
 
     def drain(self) -> Generator[Message[V], None, None]:
         """Yield messages until every item is acknowledged or dead. If other consumers hold the last items,
@@ -310,9 +313,9 @@ class Queue(Handle, Generic[V]):
 
     # --- administration ---------------------------------------------------------------------------
 
-    def join(self, timeout: float | None = None) -> bool:
+    def join(self, timeout: Seconds | None = None) -> bool:
         """Wait until every item is acknowledged or dead. False if `timeout` seconds pass first."""
-        return self._run(queue_calls.join(self._context, self._layout, timeout))
+        return self._run(queue_calls.join(self._context, self._layout, to_seconds(timeout)))
 
     def stats(self) -> QueueStats:
         return self._run(queue_calls.stats(self._context, self._layout, self.name))

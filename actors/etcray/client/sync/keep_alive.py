@@ -15,6 +15,7 @@ from etcray.client.core.threads import Background, wait_interruptibly
 from etcray.client.errors import CallError
 from etcray.client.results import LeaseResult
 from etcray.client.sync.channels import Channels, Stream
+from etcray.support.durations import Seconds, to_seconds
 from etcray_storage.protocol.limits import KEEP_ALIVE_LEASES_MAX
 
 
@@ -123,8 +124,8 @@ class Loss(threading.Event):
     def is_set(self) -> bool:
         return self._origin.is_inherited or super().is_set()
 
-    def wait(self, timeout: float | None = None) -> bool:
-        return self._origin.is_inherited or wait_interruptibly(super().wait, timeout)
+    def wait(self, timeout: Seconds | None = None) -> bool:
+        return self._origin.is_inherited or wait_interruptibly(super().wait, to_seconds(timeout))
 
 
 class Owner:

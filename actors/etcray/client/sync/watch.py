@@ -22,6 +22,7 @@ from etcray.client.core.watching import ClientWatches, WatchBatch, WatchEvent, W
 from etcray.client.errors import CallError, InvalidRequestError, Reach, UnavailableError, WatchCancelledError
 from etcray.client.sync.channels import Channels, Stream
 from etcray.client.values import Data
+from etcray.support.durations import Seconds, to_seconds
 from etcray_storage.errors import Code
 
 
@@ -166,13 +167,13 @@ class Watch(ProcessBound):
             self.cancel()
             raise
 
-    def next_batch(self, timeout: float | None = None) -> WatchBatch | None:
+    def next_batch(self, timeout: Seconds | None = None) -> WatchBatch | None:
         """The next batch of events, or a progress notification. None after `timeout` seconds.
 
         Raises WatchCancelledError after `cancel`, CompactedError or another error that ended the watch, and
         InvalidRequestError in a forked child.
         """
-        batch = self._take(timeout)
+        batch = self._take(to_seconds(timeout))
         if batch is not None:
             known_writes.note_events(batch)
         return batch

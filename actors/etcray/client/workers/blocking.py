@@ -14,6 +14,7 @@ from etcray.client.core.threads import start_thread, wait_interruptibly
 from etcray.client.generated.queue import Queue
 from etcray.client.workers.signals import stopping_on_sigterm
 from etcray.client.workers.worker import AsyncWorker
+from etcray.support.durations import Seconds
 
 
 class Worker:
@@ -30,10 +31,10 @@ class Worker:
         function: Callable[[Any], Any],
         *,
         concurrency: int = 1,
-        time_limit: float | None = None,
+        time_limit: Seconds | None = None,
         rate: int | None = None,
-        per: float = 1.0,
-        grace: float = 10.0,
+        per: Seconds = 1.0,
+        grace: Seconds = 10.0,
         store_results: bool = True,
     ) -> None:
         self._worker = AsyncWorker(

@@ -49,6 +49,7 @@ from etcray.client.workers import calls
 from etcray.client.workers.calls import Call, Outcome, SlotThread
 from etcray.client.workers.failures import breaks_process, free_frames
 from etcray.client.workers.signals import stopping_on_sigterm
+from etcray.support.durations import Seconds, to_seconds
 
 T = TypeVar("T")
 AClient = TypeVar("AClient", AsyncClient, Client)
@@ -99,10 +100,10 @@ class AsyncWorker:
         function: Callable[[Any], Any],
         *,
         concurrency: int = 1,
-        time_limit: float | None = None,
+        time_limit: Seconds | None = None,
         rate: int | None = None,
-        per: float = 1.0,
-        grace: float = 10.0,
+        per: Seconds = 1.0,
+        grace: Seconds = 10.0,
         store_results: bool = True,
     ) -> None:
         if not isinstance(queue, AsyncQueue | Queue):
@@ -119,6 +120,7 @@ class AsyncWorker:
             )
         if steps.positive("concurrency", concurrency) > CONCURRENCY_MAX:
             raise ValueError(f"concurrency must be at most {CONCURRENCY_MAX:,}, not {concurrency:,}")
+        time_limit, per, grace = to_seconds(time_limit), to_seconds(per), to_seconds(grace)
         if not grace >= 0:
             raise ValueError(f"grace must be at least 0 seconds, not {grace!r}")
         if rate is None and per != 1.0:
@@ -152,10 +154,10 @@ class AsyncWorker:
         if self._work is not None and self._work.done():
             self._work.result()
 
-    async def stop(self, grace: float | None = None) -> None:
+    async def stop(self, grace: Seconds | None = None) -> None:
         """Take no further item, and wait until the running ones are finished or released. A `grace` replaces
         the worker's own."""
-        self._grace = self._grace if grace is None else grace
+        self._grace = self._grace if grace is None else to_seconds(grace)
         if (work := self._work) is not None:
             self._stopping.set()
             await asyncio.shield(work)
