@@ -427,7 +427,10 @@ class Handlers:
     def _admit(self, request: AdmitRequest) -> bytes:
         rate_limits.check(request)
         self._refuse_write(needs_space=False)
-        window, txn = rate_limits.plan(self._store, request, self._clock.time_ms)
+        if self._version.value >= versions.LIMITER_PERIODS:
+            window, txn = rate_limits.plan(self._store, request, self._clock.time_ms)
+        else:
+            window, txn = rate_limits.plan_with_one_window(self._store, request, self._clock.time_ms)
         if txn is not None:
             self._txn(txn)
         return wire.bytes_field(2, window) + wire.varint_field(3, self._clock.time_ms)

@@ -15,15 +15,15 @@ _sym_db = _symbol_database.Default()
 from etcray_storage.proto import rpc_pb2 as etcray__storage_dot_proto_dot_rpc__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"etcray_storage/proto/limiter.proto\x12\x0f\x65tcray.etcraypb\x1a\x1e\x65tcray_storage/proto/rpc.proto\"q\n\x0c\x41\x64mitRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x0c\n\x04rate\x18\x02 \x01(\x03\x12\x11\n\tperiod_ms\x18\x03 \x01(\x03\x12\x0c\n\x04\x63ost\x18\x04 \x01(\x03\x12\x13\n\x0bpatience_ms\x18\x05 \x01(\x03\x12\x10\n\x08slack_ms\x18\x06 \x01(\x03\"e\n\rAdmitResponse\x12\x33\n\x06header\x18\x01 \x01(\x0b\x32#.etcray.etcdserverpb.ResponseHeader\x12\x0e\n\x06window\x18\x02 \x01(\x0c\x12\x0f\n\x07time_ms\x18\x03 \x01(\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"etcray_storage/proto/limiter.proto\x12\x0f\x65tcray.etcraypb\x1a\x1e\x65tcray_storage/proto/rpc.proto\"\x94\x01\n\x0c\x41\x64mitRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x0c\n\x04rate\x18\x02 \x01(\x03\x12\x11\n\tperiod_ms\x18\x03 \x01(\x03\x12\x0c\n\x04\x63ost\x18\x04 \x01(\x03\x12\x13\n\x0bpatience_ms\x18\x05 \x01(\x03\x12\x10\n\x08slack_ms\x18\x06 \x01(\x03\x12\x0e\n\x06waiter\x18\x07 \x01(\x03\x12\x11\n\twaited_ms\x18\x08 \x01(\x03\"e\n\rAdmitResponse\x12\x33\n\x06header\x18\x01 \x01(\x0b\x32#.etcray.etcdserverpb.ResponseHeader\x12\x0e\n\x06window\x18\x02 \x01(\x0c\x12\x0f\n\x07time_ms\x18\x03 \x01(\x03\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'etcray_storage.proto.limiter_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_ADMITREQUEST']._serialized_start=87
-  _globals['_ADMITREQUEST']._serialized_end=200
-  _globals['_ADMITRESPONSE']._serialized_start=202
-  _globals['_ADMITRESPONSE']._serialized_end=303
+  _globals['_ADMITREQUEST']._serialized_start=88
+  _globals['_ADMITREQUEST']._serialized_end=236
+  _globals['_ADMITRESPONSE']._serialized_start=238
+  _globals['_ADMITRESPONSE']._serialized_end=339
 # @@protoc_insertion_point(module_scope)

@@ -7,20 +7,24 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class AdmitRequest(_message.Message):
-    __slots__ = ("key", "rate", "period_ms", "cost", "patience_ms", "slack_ms")
+    __slots__ = ("key", "rate", "period_ms", "cost", "patience_ms", "slack_ms", "waiter", "waited_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     RATE_FIELD_NUMBER: _ClassVar[int]
     PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
     COST_FIELD_NUMBER: _ClassVar[int]
     PATIENCE_MS_FIELD_NUMBER: _ClassVar[int]
     SLACK_MS_FIELD_NUMBER: _ClassVar[int]
+    WAITER_FIELD_NUMBER: _ClassVar[int]
+    WAITED_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     rate: int
     period_ms: int
     cost: int
     patience_ms: int
     slack_ms: int
-    def __init__(self, key: _Optional[bytes] = ..., rate: _Optional[int] = ..., period_ms: _Optional[int] = ..., cost: _Optional[int] = ..., patience_ms: _Optional[int] = ..., slack_ms: _Optional[int] = ...) -> None: ...
+    waiter: int
+    waited_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., rate: _Optional[int] = ..., period_ms: _Optional[int] = ..., cost: _Optional[int] = ..., patience_ms: _Optional[int] = ..., slack_ms: _Optional[int] = ..., waiter: _Optional[int] = ..., waited_ms: _Optional[int] = ...) -> None: ...
 
 class AdmitResponse(_message.Message):
     __slots__ = ("header", "window", "time_ms")

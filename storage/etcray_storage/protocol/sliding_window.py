@@ -12,8 +12,8 @@ A window is stored as a JSON list of integers, format 1:
 
     [1, time of the last admission, its turn, then for each entry: when it becomes free, its units]
 
-The first time is in milliseconds since 1970, and the others count from it. A change of these rules needs a
-new cluster version.
+The first time is in milliseconds since 1970, and the others count from it. `limiter_state` keeps a key's
+windows. A change of these rules needs a new cluster version.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ SLACK_MS_MAX: Final = 60_000
 ENTRIES_PER_PERIOD: Final = 32
 ENTRIES_MAX: Final = 64
 LINE_MS_MAX: Final = 10_000
-"""Nobody reserves a turn while the last one is further ahead. This bounds what dead waiters leave unused."""
+"""Nobody reserves a turn while the last one is further ahead."""
 WINDOW_BYTES_MAX: Final = 4_096
 
 _WINDOW: Final = re.compile(rb"\[1(,[0-9]{1,16},[0-9]{1,16}){2,%d}\]" % (ENTRIES_MAX + 1))
