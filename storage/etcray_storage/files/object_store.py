@@ -37,7 +37,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import pyarrow as pa
 
 from etcray_storage.errors import DataDirectoryError
-from etcray_storage.files import urls
+from etcray_storage.files import s3_trust, urls
 from etcray_storage.files.engine import translated
 from etcray_storage.protocol.limits import KIB, MIB
 
@@ -64,6 +64,8 @@ _ERROR_TOO_LONG: Final = "Failed to flush response stream"
 _TIMED_OUT: Final = "curlCode: 28,"
 _UNREACHABLE: Final = re.compile(r"curlCode: [567],")
 """The name of the proxy or the host is unknown, or the connection was refused."""
+_UNTRUSTED: Final = re.compile(r"curlCode: (60|77),")
+"""The server's certificate is not trusted, or the file of trusted ones cannot be read."""
 
 T = TypeVar("T")
 
@@ -89,7 +91,7 @@ class ObjectStore:
         if opened is None:
             with self._requesting("open"):
                 files, path = open_file_system(url)
-                opened = files, _with_s3_retries(files, url, 0), path
+                opened = files, _with_s3_retries(files, 0), path
         self._files, self._files_without_retries, path = opened
         self._path: str = path.rstrip("/")
 
@@ -237,6 +239,9 @@ class ObjectStore:
             place = urls.joined(str(self), name) if name else str(self)
             if may_be_missing and isinstance(error, FileNotFoundError):
                 raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), place) from None
+            if _UNTRUSTED.search(str(error)):
+                with suppress(OSError, ValueError):  # the next request trusts a renewed certificate
+                    s3_trust.trusted_file(urls.options_of(self.url), _s3_arguments(self._files))
             reason = " ".join(urls.scrubbed(str(error), self.url).split())
             raise ObjectStoreError(f"cannot {verb} {place}: {reason}") from None  # the cause holds secrets
 
@@ -250,33 +255,44 @@ def open_file_system(url: str) -> tuple[Any, str]:
     elif urls.scheme_of(url) == "s3":
         url = urls.with_default(url, "allow_delayed_open", "true")
     files, path = fs.FileSystem.from_uri(url)
-    return _with_s3_retries(files, url, _s3_retries()), path
+    return _with_s3_limits(files, url) if urls.scheme_of(url) == "s3" else files, path
 
 
 def _s3_retries() -> int:
     return math.ceil(math.log2(RETRY_SECONDS / S3_BACKOFF_SECONDS + 2))
 
 
-def _with_s3_retries(files: Any, url: str, retries: int) -> Any:
-    """A copy with timeouts and this many retries, which a URL cannot set. Returns `files` itself for another
-    store, or if the URL has an option that the constructor lacks."""
-    if files.type_name != "s3":
-        return files
+def _s3_arguments(files: Any) -> dict[str, Any]:
+    """The arguments with which the constructor makes a copy."""
     _, (arguments,) = files.__reduce__()
-    if not urls.options_of(url).keys() <= arguments.keys():
+    return dict(arguments)
+
+
+def _with_s3_limits(files: Any, url: str) -> Any:
+    """A copy with etcray's timeouts and retries, which a URL cannot set. Returns `files` itself if a copy
+    could not connect."""
+    arguments = _s3_arguments(files)
+    trusted = s3_trust.trusted_file(urls.options_of(url), arguments)
+    if trusted is None:
         return files
     timeouts = {"connect_timeout": S3_STALL_SECONDS, "request_timeout": S3_STALL_SECONDS}
-    return _s3(arguments | timeouts, retries)
+    return _s3(arguments | timeouts | ({"tls_ca_file_path": trusted} if trusted else {}), _s3_retries())
+
+
+def _has_s3_limits(files: Any) -> bool:
+    return bool(files.type_name == "s3" and _s3_arguments(files)["request_timeout"] == S3_STALL_SECONDS)
+
+
+def _with_s3_retries(files: Any, retries: int) -> Any:
+    return _s3(_s3_arguments(files), retries) if _has_s3_limits(files) else files
 
 
 def _for_size(files: Any, size: int) -> Any:
     """The file system through which to write or copy an object of this size."""
-    if size < LARGE_BYTES or files.type_name != "s3":
+    if size < LARGE_BYTES or not _has_s3_limits(files):
         return files
-    _, (arguments,) = files.__reduce__()
-    if arguments["request_timeout"] != S3_STALL_SECONDS:  # `_with_s3_retries` could not copy it
-        return files
-    return _kept_s3(pickle.dumps(arguments | {"request_timeout": S3_LARGE_STALL_SECONDS}), _s3_retries())
+    arguments = _s3_arguments(files) | {"request_timeout": S3_LARGE_STALL_SECONDS}
+    return _kept_s3(pickle.dumps(arguments), _s3_retries())
 
 
 @lru_cache(S3_CLIENTS_MAX)
