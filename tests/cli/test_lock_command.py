@@ -15,6 +15,7 @@ import pytest
 
 from etcray.client import Client
 from etcray.testing import LocalServer
+from tests.waiting import wait_for
 
 pytestmark = [
     pytest.mark.slow,
@@ -66,6 +67,30 @@ def test_after_a_signal_the_next_holder_is_alone(kv: Client, number: int) -> Non
         with kv.lock("job", timeout=20):
             assert not any(map(is_running, pids))
         assert process.wait(10) == 128 + number
+
+
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_after_sigkill_the_next_holder_is_alone(kv: Client, is_stopping: bool) -> None:
+    with subprocess.Popen(locked(kv, FAMILY), stdout=subprocess.PIPE) as process:
+        pids = read_pids(process, 4)
+        if is_stopping:
+            process.terminate()
+            wait_for(lambda: sum(map(is_running, pids)) == 1)
+        process.kill()
+        with kv.lock("job", timeout=20):
+            assert not any(map(is_running, pids))
+
+
+def test_the_death_of_the_guard_stops_the_command(kv: Client) -> None:
+    with subprocess.Popen(locked(kv, "echo $$; kill -9 $PPID; exec sleep 60"), stdout=subprocess.PIPE) as run:
+        (pid,) = read_pids(run, 1)
+        assert (run.wait(20), is_running(pid)) == (137, False)
+
+
+def test_a_command_that_cannot_start_is_named(kv: Client) -> None:
+    done = subprocess.run([*locked(kv, "")[:-3], "/nowhere"], capture_output=True, text=True, timeout=20)
+    assert (done.returncode, "/nowhere: No such file" in done.stderr) == (2, True)
+    assert kv.get_prefix("job/").count == 0
 
 
 def test_a_lost_lock_stops_every_process(kv: Client) -> None:

@@ -9,6 +9,7 @@ import typer
 
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.interrupts import interruptible
+from etcray.cli.keys.command_guard import LOST_KILL_SECONDS, POLL_SECONDS, GuardedCommand
 from etcray.cli.keys.process_tree import ProcessTree
 from etcray.cli.option_classes import Commands
 from etcray.errors import OptionsError
@@ -17,11 +18,8 @@ if TYPE_CHECKING:
     from etcray.client import KeyValue
     from etcray.client.generated.lock import Lock
 
-POLL_SECONDS: Final = 0.1
 KILL_SECONDS: Final = 5.0
 """The time between SIGTERM and SIGKILL for the command, while the lock is still held."""
-LOST_KILL_SECONDS: Final = 0.5
-"""The same once the lock is lost, when the next holder may already be working."""
 
 ELECT_TTL_SECONDS: Final = 10
 
@@ -76,11 +74,11 @@ def _run_command(command: list[str], held: Lock) -> int:
         "ETCD_LOCK_REV": str(held.revision),
     }
     code = None
-    with ProcessTree() as tree:
+    with ProcessTree() as tree, GuardedCommand(tree) as guarded:
         try:
-            tree.start(command, environment)
+            guarded.start(command, environment)
             while code is None and not held.lost.is_set():
-                code = tree.wait(POLL_SECONDS)
+                code = guarded.wait(POLL_SECONDS)
         finally:
             # What a command leaves behind when it exits by itself, such as a daemon, is meant to stay.
             if code is None or code < 0 or held.lost.is_set():

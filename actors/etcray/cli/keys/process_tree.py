@@ -14,8 +14,9 @@ import subprocess
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, Self
 
@@ -40,9 +41,18 @@ class ProcessTree:
     def __exit__(self, *_error: object) -> None:
         _adopt_orphans(False)
 
-    def start(self, command: list[str], environment: Mapping[str, str]) -> None:
+    def start(
+        self,
+        command: list[str],
+        environment: Mapping[str, str],
+        *,
+        pass_fds: Sequence[int] = (),
+        unblocked: Sequence[int] = (),
+    ) -> None:
+        """Only a process without threads may name signals to be `unblocked` in the command."""
+        unblock = partial(signal.pthread_sigmask, signal.SIG_UNBLOCK, unblocked) if unblocked else None
         try:
-            self._command = subprocess.Popen(command, env=environment)
+            self._command = subprocess.Popen(command, env=environment, pass_fds=pass_fds, preexec_fn=unblock)
         except OSError as error:
             raise OptionsError(f"{command[0]}: {error.strerror}") from error
 
@@ -57,6 +67,9 @@ class ProcessTree:
                     break
                 os.waitpid(ended.si_pid, 0)
         return None
+
+    def has_processes(self) -> bool:
+        return bool(self._living([]))
 
     def stop(self, grace_seconds: Callable[[], float]) -> None:
         """Send SIGTERM to all, and SIGKILL to those that outlast the grace period. Returns when they have
