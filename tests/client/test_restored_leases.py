@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from etcray.client import LeaseLostError
-from etcray.client.core import calls, loans
+from etcray.client.core import calls
 from etcray.testing import LocalServer
 from etcray_storage.lineage import first_revision
 from tests.waiting import wait_for
@@ -36,12 +36,6 @@ def test_restored_leases_are_lost_and_their_keys_expire(monkeypatch: pytest.Monk
         keys = [pair.key for pair in kv.get_prefix("/") if pair.lease and b".etcray/" not in pair.key]
         assert len(keys) >= len(held)
         monkeypatch.setattr(calls, "keep_alive_answer", as_restored)
-        monkeypatch.setattr(loans, "USED_SECONDS_MAX", -1.0)
-        tokens = []
-        for _ in range(2):
-            with kv.lock("/spare", ttl=600):
-                tokens.append(kv.get_prefix("/spare").kvs[0].lease)
-        assert tokens[0] != tokens[1]
         with pytest.raises(LeaseLostError):
             kv.lease(600).keep_alive_once()
         wait_for(lambda: all(kv.get(key) is None for key in keys) or None, "the keys to expire")

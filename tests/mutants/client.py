@@ -6,7 +6,7 @@ from tests.mutants.mutant import Edit, Mutant
 
 _INTERRUPTIONS = "tests/client/test_interruptions.py::test_"
 _INTERLEAVED = "tests/client/objects/test_interleaved.py::test_"
-_LOANS = "tests/client/objects/test_loans.py::test_"
+_HOLDERS = "tests/client/objects/test_holder_leases.py::test_"
 _VALUES = "tests/client/objects/test_values.py::test_"
 _LOSSES = "tests/client/test_losses.py::test_"
 _SHARING = "tests/client/test_sharing.py::test_"
@@ -103,22 +103,16 @@ MUTANTS = (
         (_INTERRUPTIONS + "a_wait_notices_an_interrupt_that_wakes_no_thread",),
     ),
     Mutant(
-        "a lease is lent again although a request may still arrive",
+        "a lease outlasts its lock",
         "C4",
-        (Edit("Loan._is_reusable", "not self._resends", "True"),),
-        (_LOANS + "a_lease_is_revoked_if_a_request_may_still_arrive",),
+        (Edit("HolderLease.end", "(yield from self._revoke())", "True"),),
+        (_HOLDERS + "a_listed_lease_ends_with_its_holder_and_passes_to_no_other",),
     ),
     Mutant(
-        "a lease that the program has seen outlasts its lock",
+        "an acquire without an answer blocks the next one",
         "C4",
-        (Edit("leases.note_seen", "unseen.pop(lease_id, None)", "pass"),),
-        (_LOANS + "a_lease_that_the_program_has_asked_for_ends_with_its_lock",),
-    ),
-    Mutant(
-        "one lease is lent to two holders",
-        "C4",
-        (Edit("loans.take_spare", "spares.pop(", "spares.get("),),
-        (_LOANS + "a_loss_reaches_only_its_own_holder",),
+        (Edit("HolderLease._abandon", "unrevoked.add(lease.id)", "pass"),),
+        (_HOLDERS + "an_unanswered_acquire_fails_in_time_and_does_not_block_the_next",),
     ),
     Mutant(
         "a newcomer overtakes the waiters for a permit",

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from etcray.client import BarrierBrokenError, FencedError, LockTimeoutError, Put
 from etcray.client.core import recipes, steps
-from etcray.client.core.loans import Loan
+from etcray.client.core.holder_lease import HolderLease
 from etcray.client.core.steps import WAIT_SECONDS_MAX, Pause
 from etcray.client.objects import counters, permits, queue_calls, updates
 from etcray.client.objects.queue_consumer import Consumer
@@ -105,7 +105,7 @@ def test_state_loses_no_save_and_takes_none_from_a_zombie(kv, seed):
 
 
 def contend(world, use):
-    """Clients, of which some share their leases. Some give up, and some die."""
+    """Clients, of which some share a process. Some give up, and some die."""
 
     def repeat(use, context, patience):
         for _ in range(3):
@@ -126,7 +126,6 @@ def contend(world, use):
         start(use, world.context(), patience)
     world.run(kill_sometimes)
     assert world.now < WAIT_SECONDS_MAX
-    assert not {pair.lease for pair in world.state.values()} & {*shared.receipts.spare_leases}
 
 
 def test_a_semaphore_is_bounded_fair_and_misses_no_wakeup(kv, seed, monkeypatch):
@@ -141,9 +140,9 @@ def test_a_semaphore_is_bounded_fair_and_misses_no_wakeup(kv, seed, monkeypatch)
         assert world.state[held.key].create_revision == held.fencing_token
 
     def use(context, patience):
-        loan = Loan(context, TTL, is_patient=True)
+        own = HolderLease(context, TTL, is_patient=True)
         with suppress(LockTimeoutError):
-            held = yield from permits.acquire(context, b"/p/", size, loan, b"me", context.deadline(patience))
+            held = yield from permits.acquire(context, b"/p/", size, own, b"me", context.deadline(patience))
             yield from work(context, held)
             assert (yield from held.release())
 
@@ -174,9 +173,9 @@ def test_a_lock_has_one_holder_in_order_of_arrival(kv, seed):
                 yield Pause(context.random.uniform(0, 0.15))
 
     def use(context, patience):
-        name, loan = context.random.choice("aab"), Loan(context, TTL, is_patient=False)
-        yield from work(context, (yield from recipes.acquire(context, name, loan, b"me", patience)))
-        assert (yield from loan.end(recipes.leave(name, loan.lease.id)))
+        name, own = context.random.choice("aab"), HolderLease(context, TTL, is_patient=False)
+        yield from work(context, (yield from recipes.acquire(context, name, own, b"me", patience)))
+        assert (yield from own.end())
 
     contend(world, use)
     assert all(one == sorted(set(one)) for one in tokens.values())
@@ -187,8 +186,8 @@ def test_a_release_wakes_a_fixed_number_of_waiters(kv, seed):
     world = World(kv, seed, faults=0)
 
     def use(context):
-        loan = Loan(context, TTL, is_patient=True)
-        held = yield from permits.acquire(context, b"/p/", 3, loan, b"me", context.deadline(None))
+        own = HolderLease(context, TTL, is_patient=True)
+        held = yield from permits.acquire(context, b"/p/", 3, own, b"me", context.deadline(None))
         yield Pause(1.0)
         yield from held.release()
 

@@ -16,9 +16,9 @@ from etcray.client.aio.object_base import run
 from etcray.client.aio.watch import AsyncWatch
 from etcray.client.core import recipes
 from etcray.client.core.forks import PARENT
+from etcray.client.core.holder_lease import HolderLease
 from etcray.client.core.holders import this_process
 from etcray.client.core.leases import OwnedLease, logger
-from etcray.client.core.loans import Loan
 from etcray.client.core.recipes import PlaceHolder
 from etcray.client.errors import (
     CompactedError,
@@ -59,13 +59,11 @@ class _Contender(PlaceHolder):
         """Set when the lease is lost."""
         return self._its_session.lost
 
-    async def _give_up(self, source: OwnedLease | Loan, *, is_answered: bool = False) -> None:
-        """Leave the queue. If that fails, the key is deleted when its lease expires. `is_answered` says that
-        no request of this contender is under way."""
+    async def _give_up(self, source: OwnedLease | HolderLease) -> None:
+        """Leave the queue. If that fails, the key is deleted when its lease expires."""
         try:
-            if isinstance(source, Loan):
-                removal = recipes.leave(self.name, source.lease.id) if is_answered else None
-                await run(self._client, source.end(removal))
+            if isinstance(source, HolderLease):
+                await run(self._client, source.end())
             else:
                 source.check_process()
                 await self._client._call(recipes.leave(self.name, source.id))
@@ -90,7 +88,7 @@ class AsyncLock(_Contender):
     ) -> None:
         super().__init__(client, name, ttl, session)
         self._timeout = timeout
-        self._loan: Loan | None = None
+        self._own: HolderLease | None = None
         self._was_lost = False
         """Whether the last `release` found the lock lost."""
 
@@ -108,9 +106,9 @@ class AsyncLock(_Contender):
 
     async def _acquire(self, timeout: float | None) -> bool:
         context = self._client._objects
-        source: OwnedLease | Loan
+        source: OwnedLease | HolderLease
         if self._given is None:
-            source = self._loan = Loan(context, self._ttl, is_patient=False)
+            source = self._own = HolderLease(context, self._ttl, is_patient=False)
         else:
             source = self._given.lease
             source.check_process()
@@ -118,13 +116,15 @@ class AsyncLock(_Contender):
             place = await run(
                 self._client, recipes.acquire(context, self.name, source, this_process(), timeout)
             )
-            self._session = AsyncSession._around(source.lease) if isinstance(source, Loan) else self._given
+            self._session = (
+                AsyncSession._around(source.lease) if isinstance(source, HolderLease) else self._given
+            )
             self._place = place
         except BaseException:
             await self._give_up(source)
             raise
         if self._place is None:
-            await self._give_up(source, is_answered=True)
+            await self._give_up(source)
         return self._place is not None
 
     async def release(self) -> None:
@@ -135,12 +135,11 @@ class AsyncLock(_Contender):
         self._place = None
         self._was_lost = session.lease.has_ended(time.monotonic())
         try:
-            removal = recipes.leave(self.name, session.lease.id)
-            if self._loan is not None:
-                if not await run(self._client, self._loan.end(removal)):
+            if self._own is not None:
+                if not await run(self._client, self._own.end()):
                     session.lease.set_lost()
                 self._was_lost = session.lease._is_lost
-            elif await call_once(self._client, removal) is False:
+            elif await call_once(self._client, recipes.leave(self.name, session.lease.id)) is False:
                 self._was_lost |= not session.lease.is_released
         finally:
             self._attempt.release()

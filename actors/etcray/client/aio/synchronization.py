@@ -12,9 +12,9 @@ from etcray.client.aio.lease import AsyncGrantedLease, leave_block
 from etcray.client.aio.object_base import AsyncHandle
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import steps
+from etcray.client.core.holder_lease import HolderLease
 from etcray.client.core.holders import this_process
 from etcray.client.core.leases import logger
-from etcray.client.core.loans import Loan
 from etcray.client.errors import EtcrayError, LeaseLostError, LockLostError
 from etcray.client.objects import permits
 from etcray.client.objects.handles import enter_block, exit_block, held_in_block
@@ -48,14 +48,14 @@ class AsyncSemaphore(AsyncHandle):
         LeaseLostError if the lease is lost while waiting."""
         context = self._context
         deadline = context.deadline(self._timeout if timeout is None else to_seconds(timeout))
-        loan = Loan(context, self._ttl, is_patient=True)
-        protocol = permits.acquire(context, self._prefix, self.permits, loan, this_process(), deadline)
+        own = HolderLease(context, self._ttl, is_patient=True)
+        protocol = permits.acquire(context, self._prefix, self.permits, own, this_process(), deadline)
         try:
             held = await self._run(protocol)
         except BaseException:
-            await _give_up(lambda: self._run(loan.abort()))
+            await _give_up(lambda: self._run(own.abort()))
             raise
-        return AsyncPermit(self, cast(AsyncGrantedLease, loan.lease), held)
+        return AsyncPermit(self, cast(AsyncGrantedLease, own.lease), held)
 
     async def delete(self) -> None:
         """Remove the keys of a semaphore that is no longer used."""

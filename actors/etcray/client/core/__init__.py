@@ -11,7 +11,7 @@
     standby           renews queue leases from a second process, standby_program, while the GIL is held
     steps             protocols as generators, and transactions that apply exactly once
     recipes           locks and elections as such protocols; holders: this process's name in a lock
-    loans             lends leases to locks and permits, one holder after another
+    holder_lease      the lease of a lock or permit; spares: those of dropped queue handles
     sharing           what the clients of one process share; lanes: which connection a call takes
     threads           background threads that need no lock of the program's threads
     task_ends         lets go of the leases and watches that a Ray task has left behind

@@ -175,21 +175,8 @@ LeaseOrId = int | OwnedLease
 """The type of every lease argument."""
 
 
-unseen: Final[weakref.WeakValueDictionary[int, OwnedLease]] = weakref.WeakValueDictionary()
-"""The leases of locks and permits whose ids the program has neither asked for nor used; see `loans`."""
-
-
-def note_seen(lease_id: int) -> None:
-    if lease_id in unseen:
-        unseen.pop(lease_id, None)
-
-
 def id_of(lease: LeaseOrId) -> int:
-    """The id of a lease argument. A caller who passes a number has seen that lease."""
-    if isinstance(lease, OwnedLease):
-        return lease.id
-    note_seen(lease)
-    return lease
+    return lease.id if isinstance(lease, OwnedLease) else lease
 
 
 @dataclass(slots=True)

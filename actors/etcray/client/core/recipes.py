@@ -28,8 +28,8 @@ from typing import Final
 
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import calls
-from etcray.client.core.leases import OwnedLease, note_seen
-from etcray.client.core.loans import Loan
+from etcray.client.core.holder_lease import HolderLease
+from etcray.client.core.leases import OwnedLease
 from etcray.client.core.requests import Delete, DeleteOptions, Operation, Put, Range, RangeOptions, TxnParts
 from etcray.client.core.steps import Context, Steps, Wait
 from etcray.client.core.watching import WatchEvent
@@ -75,14 +75,9 @@ class PlaceHolder:
         self._place: Place | None = None
 
     @property
-    def _held(self) -> Place:
+    def place(self) -> Place:
         assert self._place is not None, f"{self.name!r} is not held by this instance"
         return self._place
-
-    @property
-    def place(self) -> Place:
-        note_seen(self._held.lease_id)
-        return self._held
 
     @property
     def key(self) -> bytes:
@@ -92,29 +87,29 @@ class PlaceHolder:
     @property
     def fencing_token(self) -> int:
         """The key's create revision, which increases with each new holder."""
-        return self._held.create_revision
+        return self.place.create_revision
 
     @property
     def revision(self) -> int:
         """The store's revision at which the lock or leadership was acquired."""
-        return self._held.revision
+        return self.place.revision
 
     @property
     def is_held(self) -> Condition:
         """A transaction condition that holds only while the lock or leadership is still held."""
-        return self._held.is_taken
+        return self.place.is_taken
 
 
 # --- locks ------------------------------------------------------------------------------------
 
 
 def acquire(
-    context: Context, name: Data, source: OwnedLease | Loan, holder: bytes, timeout: float | None
+    context: Context, name: Data, source: OwnedLease | HolderLease, holder: bytes, timeout: float | None
 ) -> Steps[Place | None]:
-    """Wait for the lock, with a session's lease or a loan; None after `timeout` seconds. A caller that does
+    """Wait for the lock, with a session's lease or its own; None after `timeout` seconds. A caller that does
     not get it has to `leave`. Raises LeaseLostError."""
     deadline = context.deadline(None if timeout is None else max(0.0, timeout))
-    if isinstance(source, Loan):
+    if isinstance(source, HolderLease):
         entered = yield from source.begin(lambda: source.send(_enter(name, source.lease, holder)))
         return (yield from _await_turn(context, entered, source.lease, deadline))
     return (yield from _await_turn(context, (yield _enter(name, source, holder)), source, deadline))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import unquote
@@ -97,14 +97,12 @@ Steps = Generator[calls.Call[Any] | Pause | Wait | Keep, Any, T]
 
 
 class SpareLease(NamedTuple):
-    """The lease of a released lock or permit, or of a dropped queue handle that held no item. It expires
-    unless it is taken; see `loans`."""
+    """The lease of a dropped queue handle that held no item. It expires unless it is taken; see `spares`."""
 
     purpose: tuple[bytes, int]
-    """The queue's prefix, which is empty for locks and permits, and the handle's `ttl`."""
+    """The queue's prefix, and the handle's `ttl`."""
     granted: LeaseResult
     deadline: float
-    reused_until: float = 0.0
 
 
 @dataclass(slots=True)
@@ -115,6 +113,20 @@ class KnownWindow:
     offset_ms: float
     """The most by which the store's clock is ahead of `Context.clock`."""
     recheck_at: float
+
+
+@dataclass(slots=True)
+class Waiters:
+    """The callers of one process that wait for one key and period of a limiter."""
+
+    asking: set[int] = field(default_factory=set)
+    """Those whose requests have no answer yet."""
+    longest: tuple[float, int] | None = None
+    """Since when the longest has waited without a turn, and its number."""
+    quickest: tuple[int, float] = (0, float("-inf"))
+    """The store's time in the recent answer that was read soonest, and when it was read."""
+    spaced_until: float = 0.0
+    """Until then new turns are taken to be in the future, where earlier turns space them."""
 
 
 class Receipts:
@@ -137,14 +149,16 @@ class Receipts:
         """For each of etcray's own features that the store lacks: when to try it again."""
         self.deadline_leases: dict[tuple[int, int], int] = {}
         """The leases that keys with a TTL share in such a store; see `expiry`."""
-        self.known_windows: dict[bytes, KnownWindow] = {}
+        self.known_windows: dict[tuple[bytes, int], KnownWindow] = {}
+        self.waiters: dict[tuple[bytes, int], Waiters] = {}
+        """Both are by a limiter's key and period."""
         self.turn_delay: tuple[float, float] | None = None
         """How many seconds after their turns the waiters of limiters have started, and when that was."""
         self.swapping: dict[bytes, object] = {}
         """For each limiter's key, the caller that compares and swaps it now."""
         self.spare_leases: dict[int, SpareLease] = {}
         self.unrevoked: set[int] = set()
-        """Former spares that may have a key, because the store did not answer."""
+        """Leases of failed acquires, which may have a key because the store did not answer."""
 
 
 class Context:

@@ -9,9 +9,9 @@ from typing import Self, cast
 
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import steps
+from etcray.client.core.holder_lease import HolderLease
 from etcray.client.core.holders import this_process
 from etcray.client.core.leases import logger
-from etcray.client.core.loans import Loan
 from etcray.client.errors import EtcrayError, LeaseLostError, LockLostError
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.lease import GrantedLease, leave_block
@@ -49,14 +49,14 @@ class Semaphore(Handle):
         LeaseLostError if the lease is lost while waiting."""
         context = self._context
         deadline = context.deadline(self._timeout if timeout is None else to_seconds(timeout))
-        loan = Loan(context, self._ttl, is_patient=True)
-        protocol = permits.acquire(context, self._prefix, self.permits, loan, this_process(), deadline)
+        own = HolderLease(context, self._ttl, is_patient=True)
+        protocol = permits.acquire(context, self._prefix, self.permits, own, this_process(), deadline)
         try:
             held = self._run(protocol)
         except BaseException:
-            _give_up(lambda: self._run(loan.abort()))
+            _give_up(lambda: self._run(own.abort()))
             raise
-        return Permit(self, cast(GrantedLease, loan.lease), held)
+        return Permit(self, cast(GrantedLease, own.lease), held)
 
     def delete(self) -> None:
         """Remove the keys of a semaphore that is no longer used."""

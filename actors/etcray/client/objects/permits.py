@@ -30,7 +30,7 @@ from typing import Any, Final
 
 from etcray.client.compare import Condition, CreateRevision, Lease, Value, Version
 from etcray.client.core import calls, steps
-from etcray.client.core.loans import Loan
+from etcray.client.core.holder_lease import HolderLease
 from etcray.client.core.requests import Delete, Nested, Operation, Put, Range, TxnParts
 from etcray.client.core.steps import WAIT_SECONDS_MAX, Context, Steps, Wait, when
 from etcray.client.core.watching import WatchEvent
@@ -52,11 +52,11 @@ newcomer compares one group first. In a long queue that fails, and the other wai
 class Held:
     key: bytes
     fencing_token: int
-    loan: Loan
+    own: HolderLease
 
     def release(self) -> Steps[bool]:
         """False if the permit was lost with its lease."""
-        return self.loan.end(_removal(self.key, self.fencing_token, Delete(_client_key(self.key))))
+        return self.own.end()
 
 
 def _client_key(holder_key: bytes) -> bytes:
@@ -64,16 +64,11 @@ def _client_key(holder_key: bytes) -> bytes:
     return prefix + b"clients/" + number
 
 
-def _removal(key: bytes, create_revision: int, *also: Delete) -> calls.Call[bool]:
-    call = calls.txn(when(CreateRevision(key) == create_revision).then(Delete(key), *also).request())
-    return calls.mapped(call, lambda answer: answer.succeeded)
-
-
 def acquire(
-    context: Context, prefix: bytes, permits: int, loan: Loan, holder: bytes, deadline: float
+    context: Context, prefix: bytes, permits: int, own: HolderLease, holder: bytes, deadline: float
 ) -> Steps[Held]:
-    """Raises LockTimeoutError, LeaseLostError or PreconditionError; the caller then aborts the loan."""
-    return _Applicant(context, prefix, permits, loan, holder).acquire(deadline)
+    """Raises LockTimeoutError, LeaseLostError or PreconditionError; the caller then aborts `own`."""
+    return _Applicant(context, prefix, permits, own, holder).acquire(deadline)
 
 
 def _innermost(answer: TxnResult) -> Sequence[Any]:
@@ -85,8 +80,10 @@ def _innermost(answer: TxnResult) -> Sequence[Any]:
 class _Applicant:
     """One call of `acquire`. What it knows of the others only decides when it tries; the store checks."""
 
-    def __init__(self, context: Context, prefix: bytes, permits: int, loan: Loan, holder: bytes) -> None:
-        self._context, self._prefix, self._permits, self._loan = context, prefix, permits, loan
+    def __init__(
+        self, context: Context, prefix: bytes, permits: int, own: HolderLease, holder: bytes
+    ) -> None:
+        self._context, self._prefix, self._permits, self._own = context, prefix, permits, own
         self._holder = holder
         self._holders, self._waiters = prefix + b"holders/", prefix + b"waiters/"
         self._granted = prefix + b"granted"
@@ -102,8 +99,8 @@ class _Applicant:
         """The predecessor, which matters while `_ahead` is None."""
 
     def acquire(self, deadline: float) -> Steps[Held]:
-        loan = self._loan
-        held = yield from self._learn((yield from loan.begin(self._enter)))
+        own = self._own
+        held = yield from self._learn((yield from own.begin(self._enter)))
         # With enough permits for all, those ahead have probably taken theirs by now.
         if held is None and self._ahead and len(self._used) + len(self._ahead) < self._permits:
             held = yield from self._take()
@@ -112,10 +109,10 @@ class _Applicant:
                 held = yield from self._take()
             elif (left := deadline - self._context.clock()) <= 0:
                 with suppress(EtcrayError):  # the caller tries again
-                    yield from loan.end(_removal(self._key, self._ticket))
+                    yield from own.end()
                 message = f"no permit of {self._prefix.decode()} was free in time"
                 raise LockTimeoutError(Code.DEADLINE_EXCEEDED, message)
-            elif (yield self._wait(min(left, WAIT_SECONDS_MAX))) and not loan.lease._is_lost:
+            elif (yield self._wait(min(left, WAIT_SECONDS_MAX))) and not own.lease._is_lost:
                 held = yield from self._take()
             else:
                 held = yield from self._learn((yield from self._read()))
@@ -124,7 +121,7 @@ class _Applicant:
     # --- requests ---------------------------------------------------------------------------------
 
     def _enter(self) -> Steps[TxnResult]:
-        lease = self._loan.lease
+        lease = self._own.lease
         group = self._context.random.randrange(WAITER_GROUPS)
         name = b"%d-%x-%d" % (group, lease.id, next(self._context.numbers))
         self._key = self._waiters + name
@@ -157,17 +154,17 @@ class _Applicant:
         """If the conditions hold, create the first free one of `count` keys in `holders/`."""
         if not self._has_low_limit:
             try:
-                return (yield from self._loan.send(self._trial(conditions, count, also, otherwise)))
+                return (yield from self._own.send(self._trial(conditions, count, also, otherwise)))
             except EtcrayError as error:
                 if error.message != TOO_MANY_OPS.message:
                     raise
             self._has_low_limit = True
-        return (yield from self._loan.send(self._trial(conditions, 1, also, otherwise)))
+        return (yield from self._own.send(self._trial(conditions, 1, also, otherwise)))
 
     def _trial(
         self, conditions: list[Condition], count: int, also: list[Operation], otherwise: Sequence[Operation]
     ) -> calls.Call[TxnResult]:
-        value, lease = b"%d" % self._permits, self._loan.lease
+        value, lease = b"%d" % self._permits, self._own.lease
         sample = self._context.random.sample(
             range(self._permits), min(self._permits, len(self._used) + count)
         )
@@ -200,12 +197,12 @@ class _Applicant:
     def _learn(self, answer: TxnResult) -> Steps[Held | None]:
         """Returns the permit if this applicant has it. Otherwise it then knows whom to wait for."""
         while True:
-            responses, lease = _innermost(answer), self._loan.lease
+            responses, lease = _innermost(answer), self._own.lease
             if lease._is_lost:
                 raise lease.loss()
             for pair in responses[-1]:
                 if pair.lease == lease.id:
-                    return Held(pair.key, pair.create_revision, self._loan)
+                    return Held(pair.key, pair.create_revision, self._own)
             own, granted, waiters, holders = responses[-4:]
             if not own.kvs:
                 raise lease.loss()
@@ -256,7 +253,7 @@ class _Applicant:
         return self._ahead == set() and len(self._used) < self._permits
 
     def _wait(self, seconds: float) -> Wait:
-        lease = self._loan.lease
+        lease = self._own.lease
         if self._ahead is None and self._before is not None:
             return Wait(self._before.key, None, self._revision, seconds, lease=lease)
         end = prefix_end(self._waiters if self._ahead else self._holders)

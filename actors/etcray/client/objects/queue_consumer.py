@@ -23,7 +23,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from etcray.client.compare import CreateRevision, Version
-from etcray.client.core import calls, loans, steps
+from etcray.client.core import calls, spares, steps
 from etcray.client.core.leases import RENEWALS_PER_TTL
 from etcray.client.core.requests import Put, Range, TxnParts
 from etcray.client.core.steps import (
@@ -157,7 +157,7 @@ class Consumer:
             lease.is_abandoned = True
             if holder.state is State.OPEN and not (holder.may_hold_items or lease.lost.is_set()):
                 purpose = self._layout.prefix, self._ttl
-                loans.add_spare(self._spares, SpareLease(purpose, lease.granted, lease.deadline))
+                spares.add_spare(self._spares, SpareLease(purpose, lease.granted, lease.deadline))
 
     def share_process(self) -> None:
         """From now on, a crash counts for a claimed item only after `queue_calls.mark_alone`."""
@@ -342,7 +342,7 @@ class Consumer:
 
     def _new_holder(self, context: Context, demand: Demand) -> Steps[Holder]:
         self._spares, purpose = context.receipts.spare_leases, (self._layout.prefix, self._ttl)
-        if spare := (yield from loans.take_spare(context, purpose, 1 / RENEWALS_PER_TTL)):
+        if spare := (yield from spares.take_spare(context, purpose, 1 / RENEWALS_PER_TTL)):
             holder = Holder((yield Keep(spare.granted, spare.deadline, has_standby=True)))
             holder.note(Event.REGISTER)
         else:
