@@ -21,8 +21,8 @@ app = Commands(
 EPILOG: Final = (
     "Workloads: put, range, serializable-range, mixed, txn, txn-mixed, compare-and-put, create, delete, "
     "stm, lease-grant, lease-keep-alive, lease, watch, ycsb-a to ycsb-f, kubernetes; `etcray bench list` "
-    "describes them. All keys under --prefix are deleted first. After the run every key is compared with "
-    "what was acknowledged; a difference is an error."
+    "describes them. A run writes under a new prefix below --prefix. Afterwards its keys are compared with "
+    "what was acknowledged, and deleted; a difference is an error."
 )
 
 
@@ -59,7 +59,9 @@ class LoadOptions(Options):
         0.99, help="Skew of the zipfian distribution; closer to 1 is more skewed."
     )
     key_size: int | None = typer.Option(
-        None, help="Key size in bytes. Default: the prefix plus 8 digits.", show_default=False
+        None,
+        help="Key size in bytes. Default: --prefix plus 17 bytes, which is the least.",
+        show_default=False,
     )
     value_size: int | None = typer.Option(
         None, help="Value size in bytes. Default: 256; for kubernetes, 1024 to 4096.", show_default=False
@@ -72,7 +74,7 @@ class LoadOptions(Options):
     lease_ttl: int = typer.Option(600, help="Lease TTL in seconds.")
     watchers: int = typer.Option(0, help="Number of watchers, for watch and kubernetes.")
     watchers_per_stream: int = typer.Option(1, help="Watchers per stream, for watch.")
-    prefix: str = typer.Option("bench/", help="Prefix of all keys. Existing keys under it are deleted.")
+    prefix: str = typer.Option("bench/", help="Where the run creates its own prefix. Other keys stay.")
     seed: int = typer.Option(1, help="Random seed for keys, operation mix and arrivals.")
     tolerate_failures: bool = typer.Option(
         False,

@@ -146,7 +146,7 @@ Given = Annotated[
     str,
     typer.Option(
         metavar="HOST:PORT,...",
-        help="Use this running cluster instead of a new one. Keys under bench/ are deleted and written.",
+        help="Use this running cluster instead of a new one. Loads write under new prefixes below bench/.",
     ),
 ]
 

@@ -68,7 +68,7 @@ def measure_load(
     `on_edge` is called at the start and at the end of the measured time. `own` is a pickled workload and its
     point. `events` is read after the load; its times are by time.perf_counter(). The load runs within
     `limits`, and its preparation and verification do not."""
-    load = Load(
+    asked = Load(
         endpoints=system.endpoints, **{"seconds": seconds, "warmup_seconds": warmup_seconds, **fields}
     )
     has_faults = recording.has_faults
@@ -88,7 +88,8 @@ def measure_load(
     def on_progress(progress: Progress) -> None:
         report(phase_text(progress))
 
-    with RaftWatcher(system, polls=has_faults or load.tolerate_failures) as raft:
+    polls = has_faults or asked.tolerate_failures
+    with system.isolated(asked) as load, RaftWatcher(system, polls=polls) as raft:
         if own is None:
             prepared = prepare(load, on_progress)
             with limits():
@@ -115,7 +116,7 @@ def measure_load(
         for event in (*events, *raft.elections)
     ]
     happened += [Event(at_seconds=0.0, name=PLACES, detail=places)] if (places := system.places()) else []
-    conditions = {name: value for name, value in load_conditions(load).items() if not own or name in OPTIONS}
+    conditions = {name: one for name, one in load_conditions(asked).items() if not own or name in OPTIONS}
     # Without a fault there are no probes, because their writes would change what is measured.
     pause = {PAUSE: result.longest_pause_ms} if load.tolerate_failures and not has_faults else {}
     sample = replace(

@@ -1,7 +1,10 @@
 """The load generator: drives any server that speaks the etcd v3 API, and verifies what it wrote.
 
     from etcray_bench.load import Load, run_load
-    result = run_load(Load(endpoints=("127.0.0.1:2379",), workload="put", clients=64))
+    from etcray_bench.load.own_keys import with_own_keys
+
+    with with_own_keys(Load(endpoints=("127.0.0.1:2379",), workload="put", clients=64)) as load:
+        result = run_load(load)
 
 The generator shares its cores with the servers, so it must be cheap. `connection` writes prepared bytes with
 the stream ID filled in; `messages` prepares whole requests, with slots for keys, stamps and revisions;
@@ -37,7 +40,7 @@ have happened.
     recorder, tally      recorded measurements; latency, histogram: their distribution
     flow                 offered, sent and answered operations, and saturation
     ledger, check        the expected contents of the store, and their verification
-    preparation          setup and teardown: delete, preload, revoke
+    preparation          setup and teardown: delete, preload, revoke; own_keys: a new prefix for a run
     run, processes       one whole load, in one process or several; loops: running the event loop
     own                  a workload that the user wrote against the Python client
     availability         the probes with which experiments measure every pause

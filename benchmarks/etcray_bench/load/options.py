@@ -106,7 +106,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     watchers: int = 0
     watchers_per_stream: int = 1
     prefix: str = "bench/"
-    """All keys under it are deleted first."""
+    """All keys under it are deleted first, so a load on a user's cluster goes through `own_keys`."""
     seed: int = 1
     tolerate_failures: bool = False
     """If set, clients reconnect after a failure and continue. The outcome of a write without an answer is
@@ -150,7 +150,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
         if not 0 < self.zipfian_theta < 1:
             found.append(f"--zipfian-theta must be between 0 and 1, not {self.zipfian_theta}")
         if not self.prefix:
-            found.append("--prefix must not be empty: all keys under it are deleted")
+            found.append("--prefix must not be empty")
         if self.processes > self.clients:
             found.append(f"{self.processes} processes need a client each, but there are {self.clients}")
         least, most = self.value_sizes

@@ -22,6 +22,7 @@ from etcray_bench.load.access import from_environment
 from etcray_bench.load.errors import LoadError
 from etcray_bench.load.latency import Latency
 from etcray_bench.load.options import WORKLOADS, Load
+from etcray_bench.load.own_keys import with_own_keys
 from etcray_bench.load.result import LoadResult, OperationResult, Progress
 from etcray_bench.load.run import run_load
 from etcray_bench.results.environment import cpu_model, version_of
@@ -73,7 +74,8 @@ def list_workloads(*, as_json: bool) -> None:
 def run(load: Load, output: Format) -> None:
     """Run the load and print its result. Raises LoadError; for failed operations, only after printing."""
     try:
-        result = run_load(load, on_progress=lambda progress: write_over(progress_text(progress)))
+        with with_own_keys(load) as own:
+            result = run_load(own, on_progress=lambda progress: write_over(progress_text(progress)))
     finally:
         write_over("")
     setup = environment(load)

@@ -21,6 +21,7 @@ from etcray_bench.load.connection import Connection, OpenStream
 from etcray_bench.load.errors import CheckFailedError
 from etcray_bench.load.loops import run_loop
 from etcray_bench.load.messages import WATCH, watch
+from etcray_bench.load.own_keys import deleting_afterwards, new_prefix
 from etcray_bench.load.watching import CREATE_SECONDS_MAX, has_events, split
 from etcray_storage.proto import rpc_pb2
 
@@ -85,22 +86,24 @@ def run_idle(
     """Create, measure and check; raises CheckFailedError. `memory` is asked when nothing has happened for
     `pause_seconds`."""
     assert 1 <= streams <= watchers, f"{watchers} watchers on {streams} streams"
+    prefix = new_prefix("bench/")
 
     async def run() -> IdleResult:
         connections = await connect_all(endpoints, max(len(endpoints), streams))
         try:
-            warm_up = [b"bench/idle/warm-up/%08d" % number for number in range(WARM_UP_WATCHERS)]
+            warm_up = [f"{prefix}warm-up/{number:08}".encode() for number in range(WARM_UP_WATCHERS)]
             await _create(connections, _distribute(warm_up, min(streams, WARM_UP_WATCHERS)))
             await asyncio.sleep(pause_seconds)
             before = memory()
-            keys = [b"bench/idle/%08d" % number for number in range(watchers)]
+            keys = [f"{prefix}{number:08}".encode() for number in range(watchers)]
             created = _distribute(keys, streams)
             started = time.perf_counter()
             await _create(connections, created)
             elapsed = time.perf_counter() - started
             await asyncio.sleep(pause_seconds)
             after = memory()
-            checked = await _check(endpoints, created, keys)
+            with deleting_afterwards(endpoints, prefix):
+                checked = await _check(endpoints, created, keys)
         finally:
             for connection in connections:
                 connection.close()

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from signal import Signals
 
 from etcray_bench.load import Load
+from etcray_bench.load.own_keys import with_own_keys
 from etcray_bench.systems.machines import Reading
 from etcray_bench.systems.spec import SystemSpec
 from etcray_bench.systems.system import Process, System, SystemFailedError, answers
@@ -22,6 +24,12 @@ class GivenSystem(System):
 
     def refresh_roles(self) -> None:
         """Does nothing: its processes are unknown."""
+
+    def isolated(self, load: Load) -> AbstractContextManager[Load]:
+        return with_own_keys(load)
+
+    def clear(self) -> None:
+        raise SystemFailedError(f"the {self.name} at {self.endpoints[0]} was not started here")
 
     def reset(self, prefix: str | None) -> None:
         """Does nothing: a compaction would harm the other clients of the cluster."""

@@ -6,7 +6,7 @@ import os
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from pathlib import Path
 from signal import Signals
 from typing import Any, Final, NamedTuple, Protocol, Self
@@ -109,6 +109,10 @@ class System(ABC):
         """A new client, which the caller must close."""
         options: dict[str, Any] = {**from_environment(), **self.access}
         return Client(list(endpoints or self.endpoints), timeout, **options)
+
+    def isolated(self, load: Load) -> AbstractContextManager[Load]:
+        """The load, with keys that it may overwrite and delete."""
+        return nullcontext(load)
 
     def clear(self) -> None:
         """Delete all keys but those that the cluster was started with."""

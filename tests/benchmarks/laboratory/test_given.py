@@ -21,12 +21,14 @@ def versus(results, *words):
 
 def test_given_clusters_are_loaded_and_keep_their_other_keys(tmp_path):
     with EtcdCluster(tmp_path, members=1) as etcd, Client(etcd.endpoints) as client:
-        client.put("mine", "stays")
+        for key in ("mine", "bench/00000001", "bench/idle/00000001"):
+            client.put(key, "stays")
+        before = client.get_prefix("").kvs
         both = [f"--{system}-endpoints={etcd.endpoints[0]}" for system in ("etcd", "etcray")]
         loads = ["--load=put-1,watch-create-10", "--load=range-64"]
         done = versus(tmp_path / "results.duckdb", *loads, "--etcd=/nowhere", *both)
         assert done.exit_code == 0, done.output
-        assert {pair.key.partition(b"/")[0] for pair in client.get_prefix("").kvs} == {b"mine", b"bench"}
+        assert client.get_prefix("").kvs == before
     (run,) = read_runs(tmp_path / "results.duckdb", 1)
     assert [point.samples[0].requests > 0 for point in run.points] == [True] * 6
 

@@ -9,13 +9,14 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from etcray.client import Client
 from etcray_bench.etcd import EtcdCluster
-from etcray_bench.load import LoadResult, Progress, connection
+from etcray_bench.load import Load, LoadResult, Progress, connection, run_load, show
 from etcray_bench.load.show import NOT_COMPILED, progress_text
 from tests.gateway.serving import ServingGateway
 
@@ -66,6 +67,26 @@ def test_the_table_has_percentiles_and_says_what_was_checked(entered: Path, etcd
     assert (NOT_COMPILED in done.stdout) == connection.__file__.endswith(".py")
 
 
+@pytest.mark.parametrize("error", [None, KeyboardInterrupt])
+def test_a_run_leaves_the_keys_as_it_found_them(gateway: ServingGateway, monkeypatch, error) -> None:
+    def run_then_fail(load: Load, **options) -> LoadResult:
+        result = run_load(load, **options)
+        assert client.get_prefix("bench/").count == len(before) + 20
+        if error:
+            raise error
+        return result
+
+    monkeypatch.setattr(show, "run_load", run_then_fail)
+    load = Load(endpoints=(gateway.address,), workload="mixed", keys=20, seconds=0.1, warmup_seconds=0)
+    with Client(gateway.address) as client:
+        for key in ("bench/", "bench/00000001", "bench/mine/00000002"):
+            client.put(key, "stays")
+        before = client.get_prefix("bench/").kvs
+        with pytest.raises(error) if error else nullcontext():
+            show.run(load, "json")
+        assert client.get_prefix("bench/").kvs == before
+
+
 def test_json_is_the_whole_result_and_csv_a_line_for_each_operation(entered: Path, etcd: EtcdCluster) -> None:
     done = etcray(entered, "bench", "put", "--json", "--endpoints", etcd.endpoints[0], *SHORT)
     content = json.loads(done.stdout)
@@ -83,6 +104,7 @@ def test_json_is_the_whole_result_and_csv_a_line_for_each_operation(entered: Pat
     [
         (("put", "--endpoints", "127.0.0.1:1"), 1, "nothing is listening at 127.0.0.1:1"),
         (("put", "--keys", "0"), 2, "--keys must be from 1"),
+        (("put", "--key-size", "22"), 2, "at least 23"),
         (("write",), 2, "there is no workload 'write'; choose from put"),
         (("put", "--json", "--csv"), 2, "--json and --csv are mutually exclusive"),
         (("put", "--speed", "1"), 2, "No such option: --speed"),
