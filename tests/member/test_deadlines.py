@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -56,6 +57,7 @@ def test_deadlines_outlast_a_leader_and_a_stop_unmoved_and_overdue_keys_are_dele
 ) -> None:
     began = now = wall_ms()
     monkeypatch.setattr(opened_module, "wall_ms", lambda: now)
+    monkeypatch.setattr(opened_module, "timers", SimpleNamespace(since_boot=lambda: (now - began) / 1000))
     backlog = {b"many/%d" % number: 2 for number in range(2 * EXPIRED_KEYS_MAX + 1)}
     hours = {b"first": 1, **backlog, b"last": 3}
 

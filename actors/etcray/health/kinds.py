@@ -296,10 +296,9 @@ COMPACTION_OVERDUE: Final = Kind(
 CLOCK_WRONG: Final = Kind(
     "ClockWrong",
     WARNING,
-    "the cluster's time is not the real time, so lookups by time may warn or fail",
+    "a member's clock differs from the cluster's time by more than 5 s. The cluster follows only a majority "
+    "of the clocks, after a minute",
     "Synchronize the clocks of all machines, for example with NTP",
-    (),
-    30,
 )
 HISTORY_COPIES_MISSING: Final = Kind(
     "HistoryCopiesMissing",

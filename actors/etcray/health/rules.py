@@ -12,7 +12,7 @@ from etcray.health.alarms import of_alarms, of_memory, of_space
 from etcray.protocol.conditions import Condition
 from etcray.protocol.history import BackupStatus, HistoryStatus, SourceStatus
 from etcray.protocol.member import MemberStatus
-from etcray.support.quantities import show_time
+from etcray.support.quantities import show_duration, show_time
 from etcray.support.shell import shell_word
 from etcray.support.spellings import show_prefix
 
@@ -20,8 +20,7 @@ STALLED_SECONDS: Final = 2.0
 SLOW_SECONDS_MIN: Final = 0.02
 SLOW_FACTOR: Final = 10
 
-CLOCKS_APART_MS_MAX: Final = 60_000
-"""Far more than the skew that lookups allow, because the statuses are not taken at the same instant."""
+CLOCK_ERROR_MS_MAX: Final = 5_000
 
 
 def of_answers(members: Sequence[MemberStatus], copies: Mapping[str, HistoryStatus]) -> Iterator[Condition]:
@@ -87,15 +86,11 @@ def _is_slow(seconds: float, of_all: list[float]) -> bool:
 
 
 def of_clocks(members: Sequence[MemberStatus]) -> Iterator[Condition]:
-    """Compares the leader's clock with the other members'."""
-    known = [one for one in members if one.wall_ms]
-    leader = max((one for one in known if one.role == "leader"), key=lambda one: one.term, default=None)
-    if leader is None:
-        return
-    for one in known:
-        if abs(one.wall_ms - leader.wall_ms) > CLOCKS_APART_MS_MAX:
-            how = "ahead of" if one.wall_ms > leader.wall_ms else "behind"
-            message = f"the clock of {one.name} is more than a minute {how} that of the leader, {leader.name}"
+    for one in members:
+        if abs(one.clock_error_ms) > CLOCK_ERROR_MS_MAX:
+            how = "ahead of" if one.clock_error_ms > 0 else "behind"
+            error = show_duration(round(abs(one.clock_error_ms) / 1000))
+            message = f"the clock of {one.name} is {error} {how} the cluster's time"
             yield kinds.CLOCK_WRONG.found(message, one.name, one.host)
 
 

@@ -93,6 +93,8 @@ class Fetcher:
         self.open_through = 0
         """The revision through which authentication was off, as a member last reported; 0 if it was on."""
         self.source = NOBODY
+        self._time_offset_ms: float | None = None
+        """The cluster's time at this machine's boot, once a member has told it."""
         self._is_damaged = False
         """A part could not be read, so the fetcher thread has to verify the store."""
         self._storage_failures = 0
@@ -114,6 +116,11 @@ class Fetcher:
         self._drop_base()
 
     # --- for other threads ------------------------------------------------------------------------
+
+    def time_ms(self) -> int:
+        """The cluster's time, by which retention goes. This machine's until a member has answered."""
+        offset_ms = self._time_offset_ms
+        return wall_ms() if offset_ms is None else int(offset_ms + timers.since_boot() * 1000)
 
     def set_members(self, members: list[MemberId]) -> None:
         with self._moved:
@@ -298,6 +305,8 @@ class Fetcher:
         if reply.outcome is not Outcome.ANSWERED:
             return self._failed(member, f"cannot serve: {reply.outcome.name}")
         self._call_seconds = CALL_TIMEOUT_SECONDS
+        if reply.time_ms:
+            self._time_offset_ms = reply.time_ms - timers.since_boot() * 1000
         if problem := self._require_control(reply.control_version):
             self.problem = f"new rows may be redacted, and the erasures cannot be read: {problem}"
             return WATCH_POLL_SECONDS
@@ -334,7 +343,7 @@ class Fetcher:
     def _append(self, reply: HistoryRowsReply) -> None:
         compactions = []
         if reply.compact_revision > self._compacted:
-            compactions.append(Compaction(reply.compact_revision, wall_ms()))
+            compactions.append(Compaction(reply.compact_revision, self.time_ms()))
         after = self._store.position
         if reply.through_revision > after or compactions:
             self._store.append(HistoryBatch(after, reply.through_revision, _table(reply.rows), compactions))

@@ -14,6 +14,7 @@ Guarantees:
 `opened` creates those parts and their threads, on the tables and the log (`storage`) that `recovery` opens.
 The parts report their progress through `work`. `stalls` decides whether one has stopped, and `watchdog` then
 takes the member out of service. `outcome_ring` remembers which command made which revision.
+`cluster_time` keeps the time with which a leader dates entries.
 
     consensus/    the path of a put, from the gateway's call to its answer; start here
     relay/        merges the calls of many gateways into few calls to the leader

@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from etcray.member.cluster_time import ClusterTime
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.calls import Calls
 from etcray.member.consensus.driver import Driver
@@ -59,6 +60,7 @@ from etcray.protocol.spec import ClusterSpec, MemberSpec, Overrides, Transport, 
 from etcray.raft.events import RaftEvent
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Role, SoftState
+from etcray.support import timers
 from etcray.support.process_usage import own_usage
 from etcray.support.tick_clock import TickClock, wall_ms
 from etcray.support.waiters import Waiter, run
@@ -123,6 +125,13 @@ class OpenMember:
             self.directory.path, spec.name, recovered.machine, recovered.commit_index, self._name_of
         )
         self._create_consensus(cluster, recovered, transport)
+        self.time = ClusterTime(
+            self.member,
+            recovered.machine.time_ms,
+            lambda: self.applier.machine.membership.voters,
+            wall_ms,
+            timers.since_boot,
+        )
         self._create_leader_parts(cluster)
         self._create_services(cluster, recovered, measure_free)
 
@@ -205,12 +214,12 @@ class OpenMember:
             applier,
             driver,
             clock,
-            wall_ms,
+            self.time,
             extend_seconds=election_seconds,
             sequences=sequences,
             on_failure=self.fail,
         )
-        commands = InternalCommands(driver, clock, wall_ms, sequences)
+        commands = InternalCommands(driver, clock, self.time, sequences)
         self.alarms = AlarmMonitor(
             applier,
             commands,
@@ -239,7 +248,7 @@ class OpenMember:
             driver,
             self.leases,
             clock,
-            wall_ms,
+            self.time,
             election_seconds,
             write_seconds_max,
             cluster.transport is Transport.RAY,
@@ -276,7 +285,7 @@ class OpenMember:
         self.watching = WatchServer(
             member, storage, applier, driver, self.calls.held, waiting_polls_max(cluster)
         )
-        self.row_feed: RowFeed = RowFeed(member, storage, applier, driver, self.clock)
+        self.row_feed: RowFeed = RowFeed(member, storage, applier, driver, self.clock, self.time)
         backups = self.directory.path / "backups"
         self.backups = Backups(member, storage, driver, founders_of(cluster), backups, self.clock)
         self.watchdog: Watchdog = Watchdog(
@@ -323,6 +332,7 @@ class OpenMember:
         for member in self.applier.machine.removed_ids:
             self.peers.remove(member)
             self.reports.forget(member)
+            self.time.forget(member)
             self.duties.versions.forget(member)
 
     def _adopt(self, machine: StateMachine) -> None:
@@ -356,10 +366,14 @@ class OpenMember:
             self.storage.free_bytes,
             self.watchdog.stall is not None,
             self.watchdog.is_leader_sought,
+            self.time.reading(),
         )
 
     def _record_report(self, envelope: Envelope) -> None:
         self.watchdog.record(envelope)
+        if envelope.reading is not None:
+            leads = self.driver.soft_state.role is Role.LEADER
+            self.time.heard(envelope.sender, envelope.reading, leads=leads)
         now = self.clock()
         self.reports.record_free_bytes(envelope.sender, envelope.free_bytes, now)
         self.duties.versions.record(envelope.sender, envelope.version, now)
@@ -378,6 +392,8 @@ class OpenMember:
         """The flusher's short periodic jobs. Ownership is checked first: if the directory was replaced, it
         belongs to another member, and nothing may be created in it."""
         self.directory.check_owned()
+        state = self.driver.soft_state
+        self.time.review(state.term if state.role is Role.LEADER else 0)
         self.storage.maintain_log()
         self._leader_log.write()
         self._notes.write()
@@ -550,6 +566,7 @@ class OpenMember:
             host=os.uname().nodename,
             is_auth_disabled=machine.is_open,
             wall_ms=wall_ms(),
+            clock_error_ms=self.time.error_ms(),
             replicated_ms=machine.time_ms,
             compaction_due=self.duties.compactor.target,
             has_erased_values=self.storage.has_erased_values,

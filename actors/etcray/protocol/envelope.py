@@ -1,7 +1,8 @@
 """The messages between members: Raft messages in an envelope, and snapshot chunks.
 
 The receiver's `Fence` checks the sender and the recipient. An envelope also reports the sender's applied
-index, state hash and free disk space. Heartbeats travel in envelopes, so the leader always has recent values.
+index, state hash, free disk space and clocks. Heartbeats travel in envelopes, so the leader always has recent
+values.
 """
 
 from __future__ import annotations
@@ -17,6 +18,16 @@ from etcray_storage.protocol.types import ClusterId, Incarnation, Index, MemberI
 
 NO_HASH: Final = 0
 """An unknown state hash, which is never compared."""
+
+
+class Reading(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A member's clocks, in milliseconds since 1970. See `member.cluster_time`."""
+
+    wall_ms: int
+    time_ms: int
+    """The cluster's time, as far as the member knows."""
+    decision: tuple[int, int]
+    """The term and the number of the decision on which `time_ms` rests."""
 
 
 class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -44,6 +55,7 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     cpu_delay_seconds: float = inf
     sent_at: float = 0.0
     """These two are unused. 6536c051 sends and decodes them by position, so new fields come after them."""
+    reading: Reading | None = None
 
 
 class StreamChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -443,6 +443,8 @@ class HistoryRowsReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     control_version: int = 0
     """The version of the control records, read after the rows. The copy has to know it before it stores
     them."""
+    time_ms: int = 0
+    """The cluster's time; 0 if the member is not sure of it."""
 
 
 QUOTA_ENOUGH_PERCENT: Final = 90
@@ -527,7 +529,9 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The IDs of the gateway calls in progress. A gateway does not resend these."""
     host: str = ""
     wall_ms: int = 0
-    """The time on the member's machine; 0 if it is not known."""
+    """The time on the member's machine."""
+    clock_error_ms: int = 0
+    """How far `wall_ms` is ahead of the cluster's time."""
     replicated_ms: int = 0
     """The replicated clock, which dates revisions."""
     compaction_due: int = 0

@@ -151,7 +151,7 @@ def _member_statuses(lifecycle: Lifecycle) -> list[MemberStatus]:
         msgspec.structs.replace(
             one.status,
             host=_host_of(lifecycle, one),
-            wall_ms=one.status.wall_ms if one.silent_seconds(now) < SILENT_SECONDS else 0,
+            clock_error_ms=one.status.clock_error_ms if one.silent_seconds(now) < SILENT_SECONDS else 0,
         )
         for one in members_of(lifecycle.records)
         if one.status is not None

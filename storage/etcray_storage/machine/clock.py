@@ -1,12 +1,12 @@
 # etcray: pure
-"""The replicated clock: when a revision was committed, by the leaders' wall clocks.
+"""The replicated clock: when a revision was committed, by the cluster's time as its leader kept it.
 
-Each entry has its leader's time. Leaders' clocks differ a little, so an entry with a slightly earlier time
+Each entry has its leader's time. Leaders' times differ a little, so an entry with a slightly earlier time
 gets the latest time seen. That time is replicated state: a member that lost it in a restart would date the
 next revision differently from its peers.
 
-An entry with a much earlier time sets the clock back, because one of the two clocks was wrong, and it may
-have been the first. Readers find the step in the rows: see `revisions.timeline`. Below the cluster
+An entry with a much earlier time sets the clock back, because the leader has found that the cluster's time
+was wrong. Readers find the step in the rows: see `revisions.timeline`. Below the cluster
 version `CLOCK_STEPS` the clock never goes back.
 """
 

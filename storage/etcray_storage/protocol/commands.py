@@ -124,7 +124,7 @@ class Payload(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The data of one log entry."""
 
     time_ms: int
-    """The leader's wall clock in milliseconds since 1970."""
+    """The cluster's time at the leader, in milliseconds since 1970."""
     batches: list[bytes]
     """Each item is an encoded `Batch`."""
 

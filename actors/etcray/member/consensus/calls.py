@@ -21,6 +21,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, cast
 
+from etcray.member.cluster_time import ClusterTime, Standing
 from etcray.member.consensus import refusals
 from etcray.member.consensus.admission import LARGE_BYTES, TURN_SECONDS_MAX, Admission
 from etcray.member.consensus.applier import Applier, BatchId, BatchWaiter
@@ -58,7 +59,7 @@ from etcray.protocol.member import (
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.ready import Role
 from etcray.support import timers
-from etcray.support.waiters import ReadWaiter, Steps, Wait, other_thread
+from etcray.support.waiters import ReadWaiter, Steps, Wait, Waiter, other_thread
 from etcray_storage import errors
 from etcray_storage.protocol.commands import (
     Answer,
@@ -86,6 +87,9 @@ MEMBERS_HEALTHY_ELECTION_TIMEOUTS: Final = 2.0
 
 RENEWAL_ELECTION_TIMEOUTS: Final = 0.25
 """How long a confirmed round serves renewals. That is safe while clock rates differ less than fourfold."""
+
+DISPUTE_POLL_SECONDS: Final = 0.05
+"""How often a write checks whether the cluster's time is known. See `cluster_time.DISPUTE_MS_MAX`."""
 
 ANSWER_TIMEOUT_SECONDS: Final = 10.0
 """Longer than a gateway waits (7 s). It ends abandoned calls, so that they do not pile up."""
@@ -170,7 +174,7 @@ class Calls:
         driver: Driver,
         leases: LeaseManager,
         clock: Callable[[], float],
-        time_ms: Callable[[], int],
+        cluster_time: ClusterTime,
         election_seconds: float,
         write_seconds_max: float,
         has_group_commit: bool,
@@ -189,7 +193,7 @@ class Calls:
         self._driver = driver
         self._leases = leases
         self._clock = clock
-        self._time_ms = time_ms
+        self._time = cluster_time
         self._election_seconds = election_seconds
         self._renews_until = Term(0), 0.0
         """In which term, and until when, renewals need no new round."""
@@ -262,6 +266,10 @@ class Calls:
 
     def _prepare(self, batch: Batch, encoded: bytes) -> Steps[_Proposal]:
         self.meter.calls += 1
+        while self._time.standing is Standing.DISPUTED and not self._driver.is_retired:
+            if self._driver.soft_state.role is not Role.LEADER:
+                break
+            yield Wait(Waiter(), DISPUTE_POLL_SECONDS)
         machine = self._applier.machine
         if refused := refusals.refused(batch, machine.cluster_version, machine.is_superseded):
             encoded = encode_batch(refusals.without(batch, refused))
@@ -279,7 +287,7 @@ class Calls:
         new = [proposal for proposal in proposals if not proposal.waiter.is_in_log]
         if not new:
             return
-        payload = encode_payload(Payload(self._time_ms(), [proposal.encoded for proposal in new]))
+        payload = encode_payload(Payload(self._time(), [proposal.encoded for proposal in new]))
         try:
             self._driver.propose(payload, kind=kind, inline=True)
         except (NotLeaderError, ProposalDroppedError) as error:

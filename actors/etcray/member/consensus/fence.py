@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from etcray.protocol.envelope import Envelope, StreamChunk, encode
+from etcray.protocol.envelope import Envelope, Reading, StreamChunk, encode
 from etcray.raft.messages import Message
 from etcray_storage.protocol import versions
 from etcray_storage.protocol.types import ClusterId, Incarnation, Index, MemberId
@@ -25,6 +25,7 @@ class SelfReport(NamedTuple):
     free_bytes: int
     is_unfit: bool = False
     is_leader_sought: bool = False
+    reading: Reading | None = None
 
 
 class Fence:
@@ -90,5 +91,6 @@ class Fence:
                 versions.NEWEST,
                 report.is_unfit,
                 report.is_leader_sought,
+                reading=report.reading,
             )
         )

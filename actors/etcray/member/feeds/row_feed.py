@@ -21,6 +21,7 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
+from etcray.member.cluster_time import ClusterTime, Standing
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.driver import Driver
 from etcray.member.feeds.lease_grants import LeaseGrants
@@ -100,8 +101,10 @@ class RowFeed:
         applier: Applier,
         driver: Driver,
         clock: Callable[[], float],
+        cluster_time: ClusterTime,
     ) -> None:
         self._member = member
+        self._time = cluster_time
         self._storage = storage
         self._applier = applier
         self._driver = driver
@@ -191,6 +194,7 @@ class RowFeed:
                 Outcome.ANSWERED, self._member, state.term, state.leader, revision,
                 max(found.through, after), compact_revision, complete_from, rows, is_open,
                 control_version=machine.control.version,
+                time_ms=self._time() if self._time.standing is Standing.SETTLED else 0,
             )  # fmt: skip
         return self._none(Outcome.BUSY)
 

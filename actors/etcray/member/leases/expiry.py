@@ -22,7 +22,7 @@ No client is told that a lease has ended before that is applied: it may take the
 the renewal of an overdue lease proposes the expiry and waits for it, and a time to live is -1 only for a
 lease that the state machine lacks.
 
-Keys with deadlines need none of these rules. The leader only looks whether one is overdue by its wall clock,
+Keys with deadlines need none of these rules. The leader only looks whether one is overdue by `cluster_time`,
 and the entry's time decides.
 
 Lock order: `_proposing`, `Applier.state`, `_lock`; or `_proposing`, then the driver's mutex.
