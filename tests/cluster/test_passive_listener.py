@@ -59,14 +59,18 @@ def test_no_value_token_or_private_key_crosses_the_network_in_the_clear(hosts, t
         hosts.run(1, "etcray", "down", *where)
         assert not record.exists(), "the launcher still runs, so the next start would be refused"
         stored = json.loads(file.read_text())["cluster"]
-        return [stored["token"], stored["authority"]["key"].splitlines()[1]]
+        return [stored["token"], *(stored["authority"] or {"key": ""})["key"].splitlines()[1:2]]
 
     file = hosts.disk(1) / "data/jobs/cluster.json"
     backups = ("--backup-dir", str(tmp_path), "--backup-continuous")
     new = (*up, "--nodes", "1", "--members-on", Hosts.address(2), "--auto-tls", *backups, "--auto-restore")
+    hosts.run(1, *(word for word in new if word != "--auto-tls"))
+    (token,) = stop()
+    file.write_text(file.read_text().replace('"withholds_secrets": true', '"withholds_secrets": false'))
     hosts.run(1, *new)
     query_through_both_gateways()
     secrets = stop()
+    assert token in secrets, "the start without TLS had another token"
     file.unlink()  # as on a new head: the launch has to get the secrets from the other host
     hosts.run(1, *up)
     assert stop() == secrets

@@ -9,11 +9,13 @@ from msgspec.structs import replace
 
 from etcray.config.option_table import options_from
 from etcray.config.options import merged
-from etcray.config.settings import for_launch, settings_of, with_launch
+from etcray.config.settings import EARLIER_LAUNCHES_MAX, for_launch, settings_of, with_launch
 from etcray.config.weakening import weakened
 from etcray.errors import OptionsError
 from etcray.protocol.logged_settings import command_for, with_logged
-from etcray.protocol.spec import Transport
+from etcray.protocol.spec import Transport, encode_spec
+from etcray.runtime import state_file
+from etcray.supervisor import book
 from etcray_storage.protocol import control
 from tests.cluster.test_launch_checks import make_spec
 from tests.simulation.control_plane.stored_options import STARTS
@@ -69,3 +71,23 @@ def test_tls_that_only_the_log_has_keeps_data_and_secrets_off_a_ray_without_encr
     assert (spec.transport, spec.withholds_secrets, spec.authority) == ("direct", True, secure.authority)
     with pytest.raises(OptionsError, match="in the clear"):
         committed(logged, launched(stale, {"transport": "ray"}))
+
+
+def test_a_readable_ray_never_carries_the_token_even_without_tls(tmp_path, monkeypatch):
+    spec = committed(stale := replace(NEW, is_ray_readable=True), launched(stale, {}))
+    assert (spec.transport, spec.client_tls) == ("ray", None)
+    assert NEW.token.encode() in encode_spec(NEW)
+    assert b"withheld" in encode_spec(spec)
+    monkeypatch.delenv("RAY_USE_TLS", raising=False)
+    state_file.save(tmp_path, NEW)  # an earlier start wrote it, in another Ray
+    assert b"withheld" in book.read_copy(None, str(tmp_path))
+    assert state_file.load_copy(tmp_path, state_file.FILE_NAME, NEW.name).withholds_secrets
+
+
+def test_endless_starts_without_a_quorum_keep_the_options_of_the_first():
+    logged = launched(NEW, {})
+    spec = launched(replace(logged, earlier_launches=()), {"bcrypt-cost": "12"})
+    for _ in range(2 * EARLIER_LAUNCHES_MAX):
+        spec = launched(spec, {"max-txn-ops": "5"})
+    assert len(spec.earlier_launches) == EARLIER_LAUNCHES_MAX
+    assert committed(logged, spec).client_auth.bcrypt_cost == 12

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
@@ -85,6 +86,9 @@ def with_backups(settings: Settings, chosen: BackupOptions) -> HistorySpec:
         return history
     if chosen.directory == OFF:
         return replace(history, backups=None)
+    if history.backups is not None and chosen.directory == history.backups.directory:
+        # The stored path is not resolved again, which would hang on a share that is down.
+        chosen = dataclasses.replace(chosen, directory=None)
     if history.backups is None and not chosen.directory:
         raise OptionsError("--backup-continuous, --backup-every and --backup-keep need --backup-dir")
     plan = with_fields(

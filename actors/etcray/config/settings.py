@@ -15,13 +15,23 @@ from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, options_fr
 from etcray.config.options import check_cluster_version, merged
 from etcray.config.weakening import weakened
 from etcray.errors import OptionsError
-from etcray.protocol.spec import BackupPlan, ClusterSpec, Launch, Settings, cluster_directory, stored_history
+from etcray.protocol.spec import (
+    BackupPlan,
+    ClusterSpec,
+    EarlierLaunch,
+    Launch,
+    Settings,
+    cluster_directory,
+    stored_history,
+)
 from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray.support.quantities import OFF, show_seconds
 from etcray_storage.files import urls
 
 SETTINGS: Final = tuple(row for row in OPTIONS.values() if row.stored and row.name != "nodes")
 """The options that `Settings` holds. The log has the number of members in its member list."""
+EARLIER_LAUNCHES_MAX: Final = 32
+_NOT_STORED: Final = "warning: the options of an earlier start without a quorum are not stored"
 
 
 def settings_of(spec: ClusterSpec) -> dict[str, str]:
@@ -87,22 +97,58 @@ def for_launch(stored: ClusterSpec | None, spec: ClusterSpec, options: LaunchOpt
         spec,
         launch_id=secrets.token_hex(8),
         launch_options=encode_changes(options, spec),
+        earlier_launches=() if stored is None else _launches_up_to(stored),
         launch_changes=() if stored is None else announced(stored, spec),
     )
 
 
+def _launches_up_to(stored: ClusterSpec) -> tuple[EarlierLaunch, ...]:
+    if not stored.earlier_launches:
+        return (EarlierLaunch(stored.launch_id),)
+    logged, *later = *stored.earlier_launches, EarlierLaunch(stored.launch_id, stored.launch_options)
+    if len(later) >= EARLIER_LAUNCHES_MAX:  # a service manager repeats the same start without end
+        options = [one.options for one in later]
+        spare = (at for at, one in enumerate(options) if not one or one in options[at + 1 :])
+        del later[next(spare, 0)]
+    return (logged, *later)
+
+
 def with_launch(logged: ClusterSpec, launched: Launch, *, is_complete: bool) -> Settings:
-    """Apply the options of a start to the log's settings. If the log's record `is_complete`, the announced
-    changes are computed against it. Otherwise they stay as the start computed them against `cluster.json`.
-    Raises OptionsError."""
-    options = options_from(decode_changes(launched.launch_options))
-    spec = transports.kept_private(_merged(logged, options), options.transport)
+    """Apply the options of a start to the log's settings, after those of earlier starts that had no quorum.
+    If the log's record `is_complete`, the announced changes are computed against it. Otherwise they stay as
+    the start computed them against `cluster.json`. Raises OptionsError."""
+    spec, warnings = _with_earlier(logged, launched.earlier_launches)
+    spec = _with_options(spec, launched.launch_options)
+    lines = announced(logged, spec) if is_complete else launched.launch_changes
     return msgspec.structs.replace(
         spec.settings,
         authority=client_tls.authority_for(spec),
         launch_id=launched.launch_id,
-        launch_changes=announced(logged, spec) if is_complete else launched.launch_changes,
+        launch_changes=(*warnings, *lines),
     )
+
+
+def _with_earlier(logged: ClusterSpec, earlier: tuple[EarlierLaunch, ...]) -> tuple[ClusterSpec, list[str]]:
+    """Apply the starts that follow the log's, and warn of those that are left out. If the log's start is not
+    among them, it was made from other disks and may be the newest, so none is applied."""
+    ids, warnings = [one.id for one in earlier], []
+    if logged.launch_id not in ids:
+        names = sorted({name for one in earlier for name in decode_changes(one.options)})
+        flags = ", ".join(f"--{name.replace('_', '-')}" for name in names)
+        warning = f"{_NOT_STORED}, because the cluster has also started without this disk: {flags}"
+        return logged, [warning] if names else []
+    spec = logged
+    for one in earlier[ids.index(logged.launch_id) + 1 :]:
+        try:
+            spec = _with_options(spec, one.options)
+        except OptionsError as error:
+            warnings.append(f"{_NOT_STORED}: {error}")
+    return spec, list(dict.fromkeys(warnings))
+
+
+def _with_options(spec: ClusterSpec, encoded: str) -> ClusterSpec:
+    options = options_from(decode_changes(encoded))
+    return transports.kept_private(_merged(spec, options), options.transport)
 
 
 def announced(before: ClusterSpec, now: ClusterSpec) -> tuple[str, ...]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
@@ -10,6 +9,7 @@ import msgspec
 
 from etcray.errors import OptionsError
 from etcray.protocol.spec import ClusterSpec, Transport
+from etcray.runtime import spec_secrets
 from etcray.support.own_address import is_loopback
 
 NOT_ENCRYPTED: Final = (
@@ -22,10 +22,11 @@ def kept_private(
     spec: ClusterSpec, said: str | None, warn: Callable[[str], None] = lambda _line: None
 ) -> ClusterSpec:
     """If clients use TLS, traffic between machines must be encrypted too. So if Ray does not encrypt, this
-    withholds the secrets from it and switches to `direct`. Raises OptionsError if the user asked for `ray`.
+    switches to `direct`, or raises OptionsError if the user asked for `ray`. The secrets are withheld from
+    such a Ray in any case.
     """
     is_exposed = spec.client_tls is not None and spec.is_ray_readable
-    spec = msgspec.structs.replace(spec, withholds_secrets=is_exposed)
+    spec = msgspec.structs.replace(spec, withholds_secrets=spec.is_ray_readable)
     if spec.transport is Transport.DIRECT or not is_exposed:
         return spec
     if said is not None:
@@ -35,8 +36,7 @@ def kept_private(
 
 
 def is_readable(nodes: Iterable[dict[str, Any]]) -> bool:
-    """Whether traffic between these nodes of a joined Ray may cross a network unencrypted. This process's TLS
-    setting must be the same as Ray's, or it could not have connected."""
-    if os.environ.get("RAY_USE_TLS", "0").lower() in ("1", "true"):
+    """Whether traffic between these nodes of a joined Ray may cross a network unencrypted."""
+    if spec_secrets.is_ray_encrypted():
         return False
     return not all(is_loopback(node["NodeManagerAddress"]) for node in nodes)

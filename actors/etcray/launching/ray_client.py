@@ -19,7 +19,7 @@ from etcray.config.option_table import LaunchOptions
 from etcray.config.options import applied
 from etcray.errors import OptionsError, RayError
 from etcray.launching import launch
-from etcray.launching.decisions import Decision
+from etcray.launching.decisions import Decision, Start
 from etcray.launching.facts import Action
 from etcray.launching.finding import find_supervisor
 from etcray.launching.inspection import claiming
@@ -84,7 +84,7 @@ def launch_on_head(
 def dry_run_on_head(options: LaunchOptions, report: launch.Reporter) -> Decision:
     with ExitStack() as undo:
         _join(options, undo, report)
-        step = partial(launch.dry_run, previous=previous_launch(options.name))
+        step = partial(_dry_run_here, previous=previous_launch(options.name))
         return cast("Decision", _on_head(step, options, report, lambda _: None))
 
 
@@ -106,6 +106,15 @@ def _at_home(step: Any, options: LaunchOptions, report: launch.Reporter) -> Any:
     os.chdir(Path.home())
     report(f"launching on the Ray head, where relative paths start at {Path.home()}")
     return step(options, report)
+
+
+def _dry_run_here(*arguments: Any, **keywords: Any) -> Decision:
+    """The secrets stay on the head. Those of a new cluster are on no disk, so nobody could look them up."""
+    decision = launch.dry_run(*arguments, **keywords)
+    if not isinstance(decision, Start):
+        return decision
+    public = msgspec.structs.replace(decision.spec, token="", authority=None, withholds_secrets=False)
+    return decision._replace(spec=public)
 
 
 def _launch_here(*arguments: Any, **keywords: Any) -> tuple[launch.Outcome, run_file.RunRecord]:

@@ -88,6 +88,8 @@ def with_logged(spec: ClusterSpec, version: int, stored: bytes) -> ClusterSpec:
     if record.encrypted_key:
         settings = _with_key(settings, _decrypt(spec.identity, record.encrypted_key))
     settings = replace(settings, authority=settings.authority or spec.authority)
+    if settings.launch_id == spec.launch_id:
+        spec = replace(spec, earlier_launches=())
     return replace(spec.with_settings(settings), settings_version=version)
 
 

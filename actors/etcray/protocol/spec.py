@@ -523,6 +523,13 @@ class Hints(msgspec.Struct, frozen=True, kw_only=True):
     """Orders the copies. It is incremented whenever a start or the supervisor writes `cluster.json`."""
 
 
+class EarlierLaunch(msgspec.Struct, frozen=True):
+    """A start before this one, with its `launch_id` and `launch_options`."""
+
+    id: str
+    options: str = ""
+
+
 class Launch(msgspec.Struct, frozen=True, kw_only=True):
     """What belongs to one start. The launcher gives it to the supervisor, and the next start replaces it."""
 
@@ -535,6 +542,9 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True):
     """Without a plan, `gateways` is fixed, and new machines get no gateway."""
     is_ray_readable: bool
     """Ray's traffic may cross a network unencrypted."""
+    earlier_launches: tuple[EarlierLaunch, ...] = ()
+    """The last start that the log is known to have, and then those that may have had no quorum. Empty once
+    the log has this start."""
 
 
 class ClusterSpec(_SettingsFields, frozen=True, kw_only=True):
@@ -564,12 +574,13 @@ class ClusterSpec(_SettingsFields, frozen=True, kw_only=True):
     history_before: HistorySpec | None = None
 
     launch_options: str = ""
+    earlier_launches: tuple[EarlierLaunch, ...] = ()
     gateways: tuple[GatewaySpec, ...]
     gateway_plan: GatewayPlan | None = None
     is_ray_readable: bool = False
     withholds_secrets: bool = False
-    """Encoding and pickling leave out the token and the CA, and the receiver looks them up. Set for a cluster
-    with client TLS on such a Ray."""
+    """Encoding and pickling leave out the token and the CA, and the receiver looks them up. Set on every such
+    Ray, also without TLS: the token never changes, and decrypts the key of a CA that is generated later."""
 
     def __reduce__(self) -> str | tuple[Any, ...]:
         """Ray pickles the arguments and results of tasks."""
@@ -603,8 +614,9 @@ class ClusterSpec(_SettingsFields, frozen=True, kw_only=True):
         """A history that these settings turn on is placed with the first member."""
         own = stored_history(self)
         history = replace(settings.history, directory=own.directory, pin=own.pin, erasures=own.erasures)
-        withholds = self.is_ray_readable and settings.client_tls is not None
-        spec = replace(self, withholds_secrets=withholds, **asdict(_part(_SettingsFields, settings)))
+        spec = replace(
+            self, withholds_secrets=self.is_ray_readable, **asdict(_part(_SettingsFields, settings))
+        )
         if not settings.has_history:
             return replace(spec, history=None, history_before=history)
         if self.history is None:

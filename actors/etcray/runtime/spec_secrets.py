@@ -9,6 +9,7 @@ cluster can read the files as well.
 from __future__ import annotations
 
 import hashlib
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -57,6 +58,16 @@ def find(fingerprint: bytes, name: str, directory: str, of_token: bytes = b"") -
         return find(of_token, name, directory)
     remember(found)
     return found
+
+
+def is_ray_encrypted() -> bool:
+    """This process's TLS setting must be the same as Ray's, or it could not have connected."""
+    return os.environ.get("RAY_USE_TLS", "0").lower() in ("1", "true")
+
+
+def for_sending(stored: ClusterSpec) -> ClusterSpec:
+    """Prepare a spec from a file for a call through Ray. The file describes the Ray of an earlier start."""
+    return msgspec.structs.replace(stored, withholds_secrets=not is_ray_encrypted())
 
 
 def remember(secrets: Secrets) -> None:

@@ -23,6 +23,7 @@ import msgspec
 from etcray.errors import ClusterRunningError
 from etcray.protocol.history_copies import copy_number
 from etcray.protocol.spec import HISTORY_NAME, NAME, ClusterSpec, derive_cluster_id, stored_history
+from etcray.runtime import spec_secrets
 from etcray.runtime.identity import Entry, Open, Record, decide
 from etcray.runtime.run_file import for_owner
 from etcray.support.shell import shell_word
@@ -86,10 +87,10 @@ def load(directory: Path, name: str) -> ClusterSpec | None:
 
 
 def load_copy(directory: Path, entry: str, name: str) -> ClusterSpec:
-    """Like `load`, for the copy at the path of one `identity.Entry`."""
+    """Like `load`, for the copy at the path of one `identity.Entry`. The result may cross Ray."""
     if (spec := read(directory / entry.removesuffix(FILE_NAME))) is None:
         raise DataDirectoryError(f"{directory / entry} has just been removed: try again")
-    return _checked(spec, directory, name)
+    return spec_secrets.for_sending(_checked(spec, directory, name))
 
 
 def _checked(spec: ClusterSpec, directory: Path, name: str) -> ClusterSpec:

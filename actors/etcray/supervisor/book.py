@@ -6,10 +6,10 @@ from __future__ import annotations
 from pathlib import Path
 
 from etcray.protocol.spec import encode_spec
-from etcray.runtime import state_file
+from etcray.runtime import spec_secrets, state_file
 
 
 def read_copy(_actor: object, directory: str) -> bytes:
     """Return the spec stored in the member's directory; empty if there is none."""
     spec = state_file.read(Path(directory))
-    return encode_spec(spec) if spec is not None else b""
+    return encode_spec(spec_secrets.for_sending(spec)) if spec is not None else b""

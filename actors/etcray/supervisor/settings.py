@@ -1,7 +1,8 @@
 """Reads the settings from the Raft log, and changes them there by compare-and-swap.
 
 1. The members start with the settings of `cluster.json`, which may be outdated. Their statuses show the
-   log's. The newest replace the spec's, and the options of the start are applied to them.
+   log's. The newest replace the spec's, and the options of the start are applied to them, after those of
+   earlier starts that ended without a quorum.
 2. Once a leader has applied all earlier entries, the result is proposed. Every supervisor writes once, so
    that a late proposal of its predecessor fails.
 3. The settings are *known* when the log has this start's. Only then do gateways and the history open.
@@ -321,7 +322,7 @@ class SettingsController:
         for request in self._requests:
             if request.stage is Stage.IN_FORCE:  # it would otherwise expire now
                 settings = request.apply(own.with_settings(settings)).settings
-        self._store.set_settings(settings, version)
+        self._store.set_settings(settings, version, has_launch=has_launch)
         self.are_known |= has_launch
         if self._state is State.PROPOSING:  # the proposal is committed, or its compare-and-swap will fail
             self._enter(State.IDLE)

@@ -105,11 +105,14 @@ class SpecStore:
         is_own = not is_restarted or runtime.has_spec(cluster_directory(spec), spec)
         return set() if is_own and are_all_up else unopened
 
-    def set_settings(self, settings: Settings, version: int = 0) -> None:
+    def set_settings(self, settings: Settings, version: int = 0, *, has_launch: bool = False) -> None:
         """Cache the settings that the log has at `version`. Without a version, they have overrides or
-        progress that `SettingsController` is yet to commit. Raises OptionsError if no gateways fit them."""
+        progress that `SettingsController` is yet to commit. `has_launch`: the log has this start's options.
+        Raises OptionsError if no gateways fit them."""
         version = version or self.spec.settings_version
         spec = replace(self.spec.with_settings(settings), settings_version=version)
+        if has_launch:
+            spec = replace(spec, earlier_launches=())
         if any(getattr(settings, name) != getattr(self.settings, name) for name in _OF_GATEWAYS):
             nodes = self._runtime.live_nodes() if any(one.pin for one in spec.gateways) else []
             here = next((pin_of(one) for one in nodes if one["NodeID"] == self._runtime.own_node), None)

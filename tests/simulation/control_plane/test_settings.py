@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import json
+import random
 
 import pytest
 
+from etcray.config.option_table import BLANK_SPEC
 from etcray.config.settings import settings_of
 from etcray.protocol.goals import Lead
-from etcray.protocol.logged_settings import decode
+from etcray.protocol.logged_settings import decode, shown_in
 from etcray.protocol.spec import ClusterSpec, Hints, Identity, Launch, Settings
 from etcray.supervisor.settings import REQUESTS_MAX, Request
 from etcray_storage.protocol import versions
 from tests.simulation.control_plane.actors import Gateway, Member
 from tests.simulation.control_plane.scenario import Scenario
 from tests.simulation.control_plane.stored_options import STARTS
+from tests.suites import seeds
 
 pytestmark = pytest.mark.slow
 
 GIB = 1 << 30
+COUNTS = ["max-txn-ops", "auth-token-ttl", "bcrypt-cost"]
 
 
 def started(hosts: int = 3) -> Scenario:
@@ -105,14 +109,43 @@ def test_options_that_do_not_fit_the_log_are_refused_and_leave_no_trace():
     assert settings_of(scenario.loop.spec_store.spec)["audit"] == "off"
 
 
-def test_a_start_that_never_had_a_quorum_changes_nothing_but_reaches_its_members():
+def test_a_start_that_never_had_a_quorum_reaches_its_members_and_the_next_start_stores_its_options():
     scenario = started()
     scenario.start_on(scenario.world.hosts[:1], {"election-timeout": "5000"})
     scenario.run(8)
     assert [one.began_with.timing.election_ms for one in scenario.world.running(Member)] == [5000]
     assert scenario.start_on(scenario.world.hosts, {}).timing.election_ms == 5000
     scenario.heal()
-    assert {one.began_with.timing.election_ms for one in scenario.world.running(Member)} == {600}
+    assert {one.began_with.timing.election_ms for one in scenario.world.running(Member)} == {5000}
+    assert decode(last(scenario).control.settings).settings.timing.election_ms == 5000
+    assert scenario.loop.status().launch_changes == ("--election-timeout is now 5000; it was 600",)
+    assert scenario.loop.spec_store.spec.earlier_launches == ()
+
+
+@pytest.mark.parametrize("seed", seeds(4, long=100))
+def test_the_options_of_starts_without_a_quorum_are_stored_in_their_order(seed):
+    scenario, draw, wanted = started(), random.Random(seed), {}
+    alone = draw.choice(scenario.world.hosts)
+    for _ in range(draw.randint(1, 4)):
+        options = {name: str(draw.randint(5, 20)) for name in draw.sample(COUNTS, draw.randint(0, 2))}
+        scenario.start_on([alone], options)
+        scenario.run(draw.choice((0, 1, 6)))
+        wanted |= options
+    scenario.start_on(scenario.world.hosts, options := {draw.choice(COUNTS): "21"})
+    scenario.heal()
+    logged = settings_of(shown_in(BLANK_SPEC, last(scenario).control.settings))
+    assert logged.items() >= (wanted | options).items()
+
+
+def test_a_start_without_a_quorum_undoes_no_later_start_of_the_other_hosts():
+    scenario = started()
+    scenario.start_on(scenario.world.hosts[:1], {"bcrypt-cost": "5"})
+    scenario.run(5)
+    start_from_stale_disk(scenario, {"bcrypt-cost": "12"}, {})
+    scenario.heal()
+    assert settings_of(scenario.loop.spec_store.spec)["bcrypt-cost"] == "12"
+    (warning,) = scenario.loop.status().launch_changes
+    assert warning.endswith("has also started without this disk: --bcrypt-cost")
 
 
 def test_a_supervisor_that_finds_only_the_launchs_spec_keeps_a_redaction():

@@ -10,8 +10,11 @@ import os
 import secrets
 import time
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
 
 from etcray.config.option_table import NODES_DEFAULT, LaunchOptions
 from etcray.config.options import merged, restore_source
@@ -30,6 +33,7 @@ from etcray.protocol.spec import (
 )
 from etcray.runtime import identity, inventory, ray_connection, ray_runtime, run_file, state_file
 from etcray.runtime.inventory import HERE, Nodes
+from etcray.support.disk_thread import DiskThread
 from etcray.support.job_paths import is_object_url, location_to_read, persistent_location, to_read
 from etcray.support.quantities import OFF
 from etcray.support.tick_clock import wall_ms
@@ -39,6 +43,11 @@ from etcray_storage.protocol import versions
 from etcray_storage.protocol.types import MemberId
 from etcray_storage.recency import Recency, furthest
 
+if TYPE_CHECKING:
+    from etcray_storage.backup.overview import Overview
+
+SHARE_SECONDS: Final = 30.0
+"""How long a start waits for a backup directory. A network share that is down may hang."""
 READ_SECONDS: Final = 600.0
 """How long the other machines may take to read their members' directories."""
 WATCH_SECONDS: Final = 2.5
@@ -156,7 +165,7 @@ def _load(cluster: identity.Found, facts: Facts, nodes: Nodes) -> ClusterSpec:
     if not isinstance(answer, ClusterSpec):
         problem = ray_runtime.problem_of(answer)
         raise DataDirectoryError(f"cannot read the newest {state_file.FILE_NAME} on {nodes[node]}: {problem}")
-    return answer
+    return msgspec.structs.replace(answer, withholds_secrets=answer.is_ray_readable)
 
 
 def _original_of(directory: Path, stored: ClusterSpec) -> Path | None:
@@ -215,10 +224,23 @@ def with_backups(facts: Facts) -> Facts:
             _check_kind(to_read(path), is_backup=bool(source))
     if not location and not source:
         return facts
-    from etcray_storage.backup.overview import overview_of
-
-    backups, read = (overview_of(one, cluster_id) if one else None for one in (location, source))
+    backups, read = (_overview_of(one, cluster_id) if one else None for one in (location, source))
     return _with_writer_of_backups(facts._replace(backups=backups, source=read, now_ms=wall_ms()))
+
+
+def _overview_of(location: str, cluster_id: str) -> Overview:
+    """A share that is down is a problem of the overview. An object store has time limits of its own."""
+    from etcray_storage.backup.overview import Overview, overview_of
+
+    if is_object_url(location):
+        return overview_of(location, cluster_id)
+    read = DiskThread().submit(partial(overview_of, location, cluster_id), SHARE_SECONDS)
+    if not read.done():
+        return Overview(location, problem=f"{location} has not responded for {SHARE_SECONDS:.0f} s")
+    try:
+        return read.result()
+    except OSError as error:
+        return Overview(location, problem=f"cannot read {location}: {error.strerror}")
 
 
 def _with_writer_of_backups(facts: Facts) -> Facts:
@@ -266,7 +288,8 @@ def with_recency(facts: Facts, nodes: Nodes) -> Facts:
     is_behind = bool(furthest(reached.values()).lacks(enough))
     beat = facts.backups.heartbeat if facts.backups else None
     if len(nodes) > 1 and (is_behind or (beat and not beat.is_last and beat.time_ms > heartbeat_ms)):
-        call = spec, paths, enough if is_behind else Recency(), facts.is_dry_run
+        public = msgspec.structs.replace(spec, token="", authority=None, withholds_secrets=False)
+        call = public, paths, enough if is_behind else Recency(), facts.is_dry_run
         tasks = {
             node: ray_runtime.run_on(node, _read_machine, *call, is_last=True)
             for node in nodes
