@@ -48,6 +48,10 @@ class NotReadyError(ClusterError):
     """The cluster did not become ready in the time given, or a member cannot be opened."""
 
 
+class NotBackedUpError(ClusterError):
+    """The cluster was not stopped, because an autoscaler might then remove data that no backup has."""
+
+
 class MembershipError(ClusterError):
     """The membership cannot be changed as asked, or not in the time given."""
 

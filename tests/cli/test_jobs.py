@@ -1,6 +1,7 @@
 """Paths in a Ray job, runtime environments, and the choice of a cluster; all without Ray."""
 
 import io
+import itertools
 import os
 import re
 import tomllib
@@ -188,6 +189,52 @@ def test_a_command_without_a_name_takes_default_or_the_only_cluster(tmp_path, mo
     assert [row.split()[:2] for row in rows] == [["jobs", "starting"], ["locks", "starting"]]
     launch("default")
     assert Running().name == "default"
+
+
+DESTRUCTIVE = (
+    "down", "history prune --all", "history erase key", "delete --yes", "recover --yes", "resize 1",
+    "member remove a", "member replace a", "backup --keep 1", "backup --take-over",
+    "config set history-retention-bytes=1G",
+)  # fmt: skip
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", DESTRUCTIVE)
+def test_a_destructive_command_names_its_cluster_and_never_prefers_one(command, tmp_path, monkeypatch):
+    class Reached(Exception):
+        pass
+
+    def reach(name, *_arguments, **_keywords):
+        raise Reached(os.path.basename(name))
+
+    monkeypatch.setattr(ray_connection, "started_here", lambda: "")
+    monkeypatch.setattr(ray_connection, "is_connected", lambda: False)
+    for acting in ("cluster.Cluster.connect", "operations.deleting.delete", "operations.recovery.Recovery"):
+        monkeypatch.setattr(f"etcray.{acting}", reach)
+    launcher = {"process_id": os.getpid(), "process_started": process_started(os.getpid())}
+    only_stopped = command.startswith(("delete", "recover"))
+    uses_disk = only_stopped or command.startswith("history")
+    for states in itertools.product(("absent", "stopped", "running"), repeat=2):
+        (home := tmp_path / "-".join(states)).mkdir()
+        monkeypatch.chdir(home)
+        monkeypatch.setenv("ETCRAY_RUN_DIR", str(home))
+        clusters = dict(zip(("default", "jobs"), states, strict=True))
+        for name, state in clusters.items():
+            if state != "absent":
+                (home / "etcray-data" / name).mkdir(parents=True)
+                (home / "etcray-data" / name / "cluster.json").touch()
+            if state == "running":
+                run_file.write(run_file.RunRecord(name=name, data_directory="", is_command=False, **launcher))
+        done = CliRunner().invoke(app, command.split())
+        if states == ("running", "running") or (
+            uses_disk and states[0] == "stopped" and states[1] != "absent"
+        ):
+            assert isinstance(done.exception, OptionsError), states
+            assert re.search("could mean default.* or jobs.*--name", str(done.exception))
+        else:
+            name = "jobs" if states[1] == "running" and not only_stopped else "default"
+            assert (repr(done.exception), done.stderr) == (f"Reached({name!r})", f"using cluster {name}\n")
+        assert repr(CliRunner().invoke(app, [*command.split(), "--name=jobs"]).exception) == "Reached('jobs')"
 
 
 @pytest.mark.slow

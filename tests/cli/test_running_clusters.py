@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from typer.testing import CliRunner
 
 from etcray.cli.main import app
+from etcray.cluster import Cluster
+from etcray.errors import NotBackedUpError
 from etcray.protocol.history import BackupReply
 from etcray.protocol.status import ClusterStatus, HistoryReport, MemberReport, SupervisorReport
 from etcray_storage.protocol.types import ClusterId, Index, MemberId, Term
@@ -95,6 +100,53 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Recorded:
         lambda name, address: recorded.asked.append((name, address)) or recorded,
     )
     return recorded
+
+
+def autoscaled(revision: int = 9, **backups: Any) -> ClusterStatus:
+    members = tuple(replace(member, revision=revision) for member in STATUS.members)
+    history = replace(STATUS.history, **backups)
+    return replace(STATUS, members=members, history=history, autoscaled_members=("member1",))
+
+
+@pytest.mark.parametrize(
+    ("status", "why"),
+    [
+        (replace(autoscaled(), autoscaled_members=()), ""),
+        (autoscaled(revision=1), ""),
+        (autoscaled(), "no --backup-dir"),
+        (autoscaled(backup_directory="/b", backup_revision=9), ""),
+        (autoscaled(backup_directory="/b", backup_revision=8), "lack the revisions after 8"),
+        (autoscaled(backup_directory="/b", backup_is_continuous=True), ""),
+        (autoscaled(backup_directory="/b", backup_is_continuous=True, backup_problem="full"), "fail: full"),
+        (replace(autoscaled(backup_directory="/b", backup_is_continuous=True), leader=0), "lack the"),
+    ],
+)
+def test_no_stop_leaves_data_without_a_backup_to_the_autoscaler(status, why, monkeypatch):
+    stops = []
+    monkeypatch.setattr(Cluster, "look", lambda _self, _seconds: status)
+    monkeypatch.setattr(Cluster, "_stop", lambda self: stops.append(self.name))
+    monkeypatch.setattr(Cluster, "close", lambda _self: None)
+    monkeypatch.setattr(Cluster, "_is_launcher", True)
+    cluster = Cluster("jobs", None, SimpleNamespace(address="ray", is_own=False), None)
+    monkeypatch.setattr(Cluster, "connect", lambda _name, _address: cluster)
+    with pytest.raises(NotBackedUpError, match=why) if why else nullcontext():
+        cluster.stop()
+    with pytest.warns(RuntimeWarning, match=f"keeps running.*{why}") if why else nullcontext(), cluster:
+        pass
+    done = CliRunner().invoke(app, ["down", "--name=jobs"])
+    assert (isinstance(done.exception, NotBackedUpError), why in done.stderr) == (bool(why), True)
+    assert len(stops) == (0 if why else 3)
+    stops.clear()
+    cluster.stop(accept_data_loss=True)
+    assert CliRunner().invoke(app, ["down", "--name=jobs", "--yes"]).exit_code == 0
+    assert len(stops) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["history prune --all", "history erase key"])
+def test_a_data_directory_never_means_a_running_cluster_with_another(cluster, command, tmp_path):
+    done = CliRunner().invoke(app, [*command.split(), "--name=jobs", f"--data-dir={tmp_path}"])
+    assert "nothing was changed: the running cluster" in str(done.exception)
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
 import ray
 from ray._private.state import state
 from ray.autoscaler.sdk import request_resources
@@ -18,6 +19,7 @@ from ray.core.generated import autoscaler_pb2, gcs_pb2
 
 from etcray import Client, Cluster
 from etcray.client.errors import EtcrayError
+from etcray.errors import NotBackedUpError
 from etcray.runtime import ray_runtime
 from etcray_bench import failures
 from tests.waiting import wait_for
@@ -106,6 +108,9 @@ def spreading(data: str) -> None:
         until(lambda: is_settled(cluster), "members on three nodes", cluster)
         assert client.get("kept").text == "value"
         assert len(nodes()) == 3
+        with pytest.raises(NotBackedUpError, match="autoscaler may remove the nodes of member"):
+            cluster.stop()
+        cluster.stop(accept_data_loss=True)
 
 
 def autoscaled(data: str) -> None:
@@ -148,6 +153,7 @@ def autoscaled(data: str) -> None:
         with cluster.client(60) as client:
             assert client.get("kept").text == "value"
         assert len(nodes()) == 4
+        cluster.stop(accept_data_loss=True)
 
     if os.environ["RAY_enable_autoscaler_v2"] == "1":  # noqa: SIM112
         (constraint,) = ray_status().cluster_resource_constraints

@@ -8,7 +8,7 @@ from contextlib import contextmanager, nullcontext, redirect_stdout
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import cached_property
-from typing import TYPE_CHECKING, Annotated, Any, Self
+from typing import TYPE_CHECKING, Annotated, Any, Final, Self
 
 import typer
 
@@ -65,6 +65,8 @@ def duration_option(*names: str, help: str) -> Any:
     return typer.Option(*names, help=help, metavar="DURATION", parser=parse)
 
 
+DEFAULT_DATA_DIR: Final = "./etcray-data"
+
 Json = Annotated[bool, typer.Option("--json", help="Print only JSON.")]
 Name = Annotated[str, typer.Option("--name", help="Name of the cluster.")]
 RunningName = Annotated[
@@ -73,6 +75,12 @@ RunningName = Annotated[
         "--name",
         help="Name of the cluster. Default: `default` if that is running, else the only running cluster.",
         show_default=False,
+    ),
+]
+TargetName = Annotated[
+    str | None,
+    typer.Option(
+        "--name", help="Name of the cluster. Required if more than one could be meant.", show_default=False
     ),
 ]
 Address = Annotated[
@@ -140,10 +148,10 @@ class Running(OutputOptions):
         return name
 
     def or_stored_in(self, data_dir: str) -> Self:
-        """Return the options for a command that also works on a stopped cluster. If the user chose a data
+        """Return the options for a command that also reads a stopped cluster. If the user chose a data
         directory, or it holds a cluster named `default`, the name defaults to `default` instead of the only
         running cluster."""
-        is_chosen = data_dir != "./etcray-data"
+        is_chosen = data_dir != DEFAULT_DATA_DIR
         is_stored = self.address is None and (is_chosen or (to_read(data_dir) / "default").is_dir())
         return replace(self, given_name="default") if self.given_name is None and is_stored else self
 
@@ -159,3 +167,59 @@ class Running(OutputOptions):
                 yield cluster
             finally:
                 cluster.close()
+
+
+@dataclass(frozen=True)
+class Target(Running):
+    """The options that select the cluster of a destructive command, which never prefers one to another."""
+
+    given_name: TargetName = None
+
+    @cached_property
+    def name(self) -> str:
+        """Raises OptionsError if none was given and several clusters run."""
+        if self.given_name is not None:
+            return self.given_name
+        from etcray.operations.listing import only_target
+
+        return _announced(only_target(_running_names(self.address), set()))
+
+    def or_stored_in(self, data_dir: str) -> Self:
+        """Return the options for a command that also changes a stopped cluster. Raises OptionsError."""
+        if self.given_name is not None or (self.address is not None and data_dir == DEFAULT_DATA_DIR):
+            return self
+        from etcray.operations.listing import only_target, stored_names
+
+        stored, running = stored_names(to_read(data_dir)), _running_names(self.address)
+        if data_dir != DEFAULT_DATA_DIR and self.address is None:
+            running &= stored
+        return replace(self, given_name=_announced(only_target(running, stored)))
+
+
+def stored_target(given_name: str | None, data_dir: str, address: str | None = None) -> str:
+    """The cluster of a destructive command for stopped clusters: the given one, or else `default`. Raises
+    OptionsError if another could be meant. Without `address` it works while Ray hangs."""
+    if given_name is not None:
+        return given_name
+    from etcray.operations.listing import DEFAULT_NAME, names_without_ray, only_target, stored_names
+
+    stored = stored_names(to_read(data_dir))
+    running = names_without_ray() if address is None else _running_names(address)
+    if address is not None:
+        stored.add(DEFAULT_NAME)  # other nodes may have it
+    elif data_dir != DEFAULT_DATA_DIR:
+        running &= stored
+    only_target(running, stored)
+    return _announced(DEFAULT_NAME)
+
+
+def _running_names(address: str | None) -> set[str]:
+    from etcray.operations.listing import running_names
+
+    with redirect_stdout(sys.stderr):
+        return running_names(address)
+
+
+def _announced(name: str) -> str:
+    typer.echo(f"using cluster {name}", err=True)
+    return name

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Set
+from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from etcray.config.restore_options import DRILLS
 from etcray.errors import OptionsError, RayError
 from etcray.launching import finding, survivors
-from etcray.protocol.spec import supervisor_actor_name
+from etcray.protocol.spec import NAME, supervisor_actor_name
 from etcray.protocol.status import ClusterStatus, decode_status
-from etcray.runtime import gateway_records, ray_connection, ray_runtime, run_file
+from etcray.runtime import gateway_records, ray_connection, ray_runtime, run_file, state_file
 
 DEFAULT_NAME: Final = "default"
 ANSWER_SECONDS: Final = 5.0
@@ -83,20 +85,56 @@ def _outside_ray(record: run_file.RunRecord | gateway_records.GatewayRecord) -> 
 def only_name(address: str | None) -> str:
     """The cluster that a command without `--name` means: `default` if it runs, else the only running cluster.
     Raises OptionsError if there are several."""
-    records = run_file.read_all() if address is None else []
-    names = {record.name for record in records if record.launcher_lives}
-    if DEFAULT_NAME not in names:
-        for _ in _joined(address, lambda warning: None, with_own=False):
-            names.update(finding.names())
-    if not names and address is None:
-        names = {gateway.name for gateway in gateway_records.living()}
-    if not names and len(records) == 1:
-        return records[0].name  # its members may have outlived Ray; if not, the error says how to start it
+    if address is None and DEFAULT_NAME in _launched_names():
+        return DEFAULT_NAME
+    names = running_names(address)
     if len(names) > 1 and DEFAULT_NAME not in names:
         raise OptionsError(
             f"several clusters are running: {', '.join(sorted(names))}. Choose one with --name"
         )
     return names.pop() if len(names) == 1 else DEFAULT_NAME
+
+
+def running_names(address: str | None) -> set[str]:
+    """The names of the clusters that run, or else that may. Raises RayError for an `address`."""
+    names = _launched_names() if address is None else set()
+    for _ in _joined(address, lambda warning: None, with_own=False):
+        names.update(finding.names())
+    if names or address is not None:
+        return names
+    if names := {gateway.name for gateway in gateway_records.living()}:
+        return names
+    # The members may have outlived Ray. If not, the command's error says how to start the cluster.
+    records = run_file.read_all()
+    return {records[0].name} if len(records) == 1 else set()
+
+
+def names_without_ray() -> set[str]:
+    """The names of the clusters with a launcher or a gateway on this machine."""
+    return _launched_names() | {gateway.name for gateway in gateway_records.living()}
+
+
+def _launched_names() -> set[str]:
+    return {record.name for record in run_file.read_all() if record.launcher_lives}
+
+
+def stored_names(data_dir: Path) -> set[str]:
+    """The names of the clusters that have a state file in this data directory, or a member's copy of one."""
+    own = (path.parent.name for path in data_dir.glob(f"*/{state_file.FILE_NAME}"))
+    copied = (path.parent.parent.name for path in data_dir.glob(f"*/*/{state_file.FILE_NAME}"))
+    return {name for name in (*own, *copied) if NAME.fullmatch(name) and name != DRILLS}
+
+
+def only_target(running: Set[str], stored: Set[str]) -> str:
+    """The cluster that a destructive command without `--name` means. Raises OptionsError if several qualify.
+
+    Every running cluster qualifies. A stopped one is chosen only if it is named `default`, and then the other
+    stopped ones qualify too."""
+    names = running | stored if DEFAULT_NAME in stored - running else running
+    if len(names) > 1:
+        shown = (name if name in running else f"{name} (stopped)" for name in sorted(names))
+        raise OptionsError(f"nothing was changed: this could mean {' or '.join(shown)}. Choose with --name")
+    return next(iter(names), DEFAULT_NAME)
 
 
 def _joined(address: str | None, warn: Callable[[str], None], *, with_own: bool) -> Iterator[str]:

@@ -262,6 +262,8 @@ class ClusterStatus(msgspec.Struct, metaclass=UpdatesKeywords, frozen=True, kw_o
     """One line for each setting that the last start changed. The lines are final once the cluster serves."""
     launch_refusal: str = ""
     """Why that start's options do not fit the settings in the log. No gateway opens then."""
+    autoscaled_members: tuple[str, ...] = ()
+    """The members on nodes that Ray's autoscaler may remove once the cluster is stopped."""
 
     @staticmethod
     def _update(keywords: dict[str, Any]) -> None:

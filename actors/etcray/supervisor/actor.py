@@ -155,7 +155,10 @@ class Supervisor:
             while not self._stopping.is_set():
                 loop.turn(self._autoscaling.usage)
                 self._autoscaling.turn(lifecycle, self._spec_store.spec)
-                self._report, self._reported_at = loop.status(self._autoscaling.described), time.monotonic()
+                report = loop.status(self._autoscaling.described)
+                removable = self._autoscaling.removable(report.members)
+                self._report = msgspec.structs.replace(report, autoscaled_members=removable)
+                self._reported_at = time.monotonic()
                 loop.answer()
                 self._metrics.turn(self._report, lifecycle.records.values(), lifecycle.clock())
                 lifecycle.wait()

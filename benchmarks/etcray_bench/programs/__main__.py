@@ -47,7 +47,10 @@ def _cluster(gateways: int = 1) -> Iterator[tuple[Cluster, Path]]:
             3, gateways, name=f"programs-{os.getpid()}", data_dir=directory, listen="127.0.0.1:0"
         ) as cluster,
     ):
-        yield cluster, Path(directory).absolute()
+        try:
+            yield cluster, Path(directory).absolute()
+        finally:
+            cluster.stop(accept_data_loss=True)
 
 
 @app.command(name="kills")

@@ -294,6 +294,7 @@ def serve(spec: SystemSpec, where: Mapping[str, str], answers: TextIO) -> None:
             cluster = stack.enter_context(
                 Cluster.launch_with(options, tell=steps.append, factories=factories)
             )
+            stack.callback(cluster.stop, accept_data_loss=True)
             status: ClusterStatus = cluster.wait_ready(READY_SECONDS, watch=check_input)
             for number in range(spec.learners):
                 cluster.add_member(f"learner{number + 1}", learner=True, tell=check_input)

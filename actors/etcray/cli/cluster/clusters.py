@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from contextlib import redirect_stdout
+from contextlib import redirect_stdout, suppress
 from typing import Final
 
 import msgspec
@@ -14,7 +14,7 @@ import typer
 from etcray.cli.cluster.screen import ENDPOINTS_SHOWN
 from etcray.cli.options import OutputOptions, Running
 from etcray.cli.output import columns
-from etcray.errors import ClusterNotFoundError, CommandFailedError, NotReadyError, RayError
+from etcray.errors import ClusterNotFoundError, CommandFailedError, NotBackedUpError, NotReadyError, RayError
 from etcray.launching import finding, survivors
 from etcray.operations import listing
 from etcray.runtime import run_file
@@ -45,16 +45,22 @@ def list_clusters(address: str | None, at: OutputOptions) -> None:
     at.answer({"clusters": msgspec.to_builtins(found)}, lines)
 
 
-def down(at: Running) -> None:
+def down(at: Running, *, yes: bool = False) -> None:
     """Signal the `etcray up` process to stop its cluster. If a program launched the cluster, or its launcher
-    has left it running, stop it from here. Raises ClusterNotFoundError or NotReadyError."""
+    has left it running, stop it from here. Raises ClusterError."""
     record, is_stopped = run_file.read(at.name), False
     if at.address is None and record is not None and record.is_command and record.launcher_lives:
+        if not yes and not record.ray_directory:  # only a joined Ray can have an autoscaler
+            with suppress(ClusterNotFoundError, RayError), at.connected() as cluster:
+                yes = _confirm(cluster._loss_by_stop())
         is_stopped = _end_launcher(record)
     if not is_stopped:
         try:
             with at.connected() as cluster:
-                cluster.stop()
+                try:
+                    cluster.stop(accept_data_loss=True) if yes else cluster.stop()
+                except NotBackedUpError:
+                    cluster.stop(accept_data_loss=_confirm(cluster._loss_by_stop()))
         except (ClusterNotFoundError, RayError) as error:
             if (left := survivors.of_name(at.name)) is None:
                 raise
@@ -62,6 +68,16 @@ def down(at: Running) -> None:
         if record is not None and not record.launcher_lives:
             run_file.remove(at.name)
     at.answer({"name": at.name, "stopped": True}, [f"cluster {at.name} is stopped"])
+
+
+def _confirm(loss: str) -> bool:
+    """Returns whether there is a loss, which the user has accepted. Raises NotBackedUpError."""
+    if not loss:
+        return False
+    typer.echo(f"warning: {loss}", err=True)
+    if sys.stdin.isatty() and typer.confirm("Stop it anyway?", err=True):
+        return True
+    raise NotBackedUpError("the cluster keeps running. Back it up, confirm on a terminal, or add --yes")
 
 
 def _end_launcher(record: RunRecord) -> bool:

@@ -8,7 +8,7 @@ import typer
 
 from etcray.cli.client_options import DEFAULT_ENDPOINTS, Endpoints, Login
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import Address, OutputOptions, Requirement, Running
+from etcray.cli.options import Address, OutputOptions, Requirement, Running, Target
 
 app = Commands()
 
@@ -55,11 +55,17 @@ def list_clusters(address: Address = None, *, at: OutputOptions) -> None:
 
 
 @app.command()
-def down(*, at: Running) -> None:
-    """Stop a running cluster cleanly. Its data stays."""
+def down(
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False, *, at: Target
+) -> None:
+    """Stop a running cluster cleanly. Its data stays.
+
+    An autoscaler removes idle nodes with their disks. If members are on such nodes, the command asks for
+    confirmation, unless the scheduled backups have every write.
+    """
     from etcray.cli.cluster import clusters
 
-    clusters.down(at)
+    clusters.down(at, yes=yes)
 
 
 @app.command()

@@ -12,7 +12,7 @@ import typer
 
 from etcray.cli.cluster.up_options import launch_options
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import ConfigFile, DataDirectory, Json, Name, Running
+from etcray.cli.options import ConfigFile, DataDirectory, Json, Name, Target
 from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, options_from
 from etcray.config.sources import AROUND, Setting
 from etcray.errors import OptionsError
@@ -110,7 +110,7 @@ def change(
         list[str], typer.Argument(metavar="NAME=VALUE", help=f"Names: {CHANGEABLE}.", show_default=False)
     ],
     *,
-    at: Running,
+    at: Target,
 ) -> None:
     """Change quotas, compaction, retention or backups of a running cluster, without a restart.
 

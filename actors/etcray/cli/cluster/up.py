@@ -261,10 +261,19 @@ def _serve(options: LaunchOptions, around: _Surroundings, *, resumes: bool) -> R
             elif spread.is_wide and not signals.is_interrupt:
                 _leave(cluster, screen, is_gone=is_gone)
             else:
-                screen.step("stopping: members are flushing their data")
-                cluster.stop()
-                screen.step("stopped")
+                _stop(cluster, screen)
     return died
+
+
+def _stop(cluster: Cluster, screen: Screen) -> None:
+    """A signal cannot confirm a loss of data, so that is left to `etcray down`."""
+    if loss := cluster._loss_by_stop():
+        screen.step(f"warning: {loss}")
+        _leave(cluster, screen, is_gone=False)
+        return
+    screen.step("stopping: members are flushing their data")
+    cluster._stop()
+    screen.step("stopped")
 
 
 def _leave(cluster: Cluster, screen: Screen, *, is_gone: bool) -> None:

@@ -8,12 +8,11 @@ import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
-from pathlib import Path
 
 import msgspec
 
 from etcray.cli.cluster.screen import files_to_show
-from etcray.cli.history.prune import ask_history, stopped_history, sync_copies
+from etcray.cli.history.prune import ask_history, check_data_directory, stopped_history, sync_copies
 from etcray.cli.options import Running
 from etcray.cluster import Cluster
 from etcray.errors import ClusterNotFoundError, CommandFailedError, OptionsError
@@ -21,6 +20,7 @@ from etcray.operations.backing_up import wait_for_history
 from etcray.protocol.erasing import EraseReply, EraseRequest, decode_erase_reply
 from etcray.protocol.history import SyncReply, encode
 from etcray.protocol.status import ClusterStatus, HistoryReport
+from etcray.support.job_paths import to_read
 from etcray.support.quantities import show_key
 from etcray.support.shell import shell_word
 from etcray.support.times import parse_time
@@ -30,11 +30,12 @@ from etcray_storage.files import urls
 def erase(key: str, prefix: bool, before: str | None, data_dir: str, at: Running, *, is_named: bool) -> None:
     """Raises OptionsError, CommandFailedError or DataDirectoryError."""
     request = make_request(key, prefix, before)
-    by_actor, compact = None, ""
+    by_actor, compact, running = None, "", None
     with suppress(ClusterNotFoundError), at.connected() as cluster:
+        check_data_directory(running := cluster.status(), data_dir)
         by_actor = _by_actor(request, cluster)
         compact = compact_command(cluster.status())
-    reply = by_actor or _in_directory(request, data_dir, at.name)
+    reply = by_actor or _in_directory(request, data_dir, at.name, running)
     if reply.problem:
         raise CommandFailedError(reply.problem)
     name = at.name if is_named or at.name != "default" else ""
@@ -102,10 +103,12 @@ def _user() -> str:
     return f"{name}@{socket.gethostname()}"
 
 
-def _in_directory(request: EraseRequest, data_dir: str, name: str) -> EraseReply:
+def _in_directory(
+    request: EraseRequest, data_dir: str, name: str, running: ClusterStatus | None = None
+) -> EraseReply:
     from etcray.history.maintenance.erasing import erase_directory
 
-    directories, spec = stopped_history(Path(data_dir).expanduser(), name)
+    directories, spec = stopped_history(to_read(data_dir), name, running)
     replies = [erase_directory(request, directory, f"{spec.cluster_id:x}") for directory in directories]
     reply = max(replies, key=lambda reply: (bool(reply.problem), reply.revision))
     here, plan = {directory.name for directory in directories}, spec.history and spec.history.backups

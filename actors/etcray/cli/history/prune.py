@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from etcray.cli.options import Running
+from etcray.cli.options import DEFAULT_DATA_DIR, Running
 from etcray.cluster import Cluster
 from etcray.errors import ClusterNotFoundError, CommandFailedError, OptionsError
 from etcray.protocol.history import (
@@ -19,9 +19,10 @@ from etcray.protocol.history import (
     decode_sync_reply,
 )
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, history_actor_name
-from etcray.protocol.status import HistoryReport
+from etcray.protocol.status import ClusterStatus, HistoryReport
 from etcray.runtime import ray_runtime, state_file
 from etcray.runtime.state_file import copy_directories
+from etcray.support.job_paths import to_read
 from etcray.support.quantities import parse_bytes, show_size
 
 
@@ -30,18 +31,31 @@ def prune(keep: str | None, everything: bool, data_dir: str, at: Running) -> Non
     if everything == (keep is not None):
         raise OptionsError("give either --keep SIZE or --all")
     keep_bytes = None if keep is None else parse_bytes(keep)
-    answer, others = None, []
+    answer, others, running = None, [], None
     with suppress(ClusterNotFoundError), at.connected() as cluster:
+        check_data_directory(running := cluster.status(), data_dir)
         answer = ask_history(cluster, "prune", keep_bytes)
         if answer is not None and not decode_prune_reply(answer).problem:
             others = [line for copy, synced in sync_copies(cluster) for line in _of_copy(copy, synced)]
     if answer is None:
-        reply = _in_directory(keep_bytes, Path(data_dir).expanduser(), at.name)
+        reply = _in_directory(keep_bytes, to_read(data_dir), at.name, running)
     else:
         reply = decode_prune_reply(answer)
     if reply.problem:
         raise CommandFailedError(reply.problem)
     at.answer(msgspec.to_builtins(reply), [*_lines(reply, keep_bytes), *others])
+
+
+def check_data_directory(running: ClusterStatus, data_dir: str) -> None:
+    """Raises OptionsError if the user chose a data directory, and the running cluster has another."""
+    if data_dir == DEFAULT_DATA_DIR:
+        return
+    used = Path(running.members[0].data_directory).parent
+    if used.resolve() != (chosen := to_read(data_dir) / running.name).resolve():
+        raise OptionsError(
+            f"nothing was changed: the running cluster {running.name!r} has its data in {used}, not in "
+            f"{chosen}. Leave out --data-dir to choose the running cluster, or stop it to choose the other"
+        )
 
 
 def ask_history(cluster: Cluster, method: str, argument: object) -> bytes | None:
@@ -76,18 +90,23 @@ def _of_copy(copy: HistoryReport, synced: SyncReply) -> Iterator[str]:
         yield f"{copy.name} on {copy.node} is pruned later: {synced.problem}"
 
 
-def _in_directory(keep_bytes: int | None, data_dir: Path, name: str) -> PruneReply:
+def _in_directory(
+    keep_bytes: int | None, data_dir: Path, name: str, running: ClusterStatus | None
+) -> PruneReply:
     """Prune a stopped history on disk. The store's lock refuses if a history actor has the directory open."""
     from etcray.history.maintenance.pruning import prune_directory
 
-    directories, spec = stopped_history(data_dir, name)
+    directories, spec = stopped_history(data_dir, name, running)
     replies = [prune_directory(directory, f"{spec.cluster_id:x}", keep_bytes) for directory in directories]
     return next((reply for reply in replies if reply.problem), replies[0])
 
 
-def stopped_history(data_dir: Path, name: str) -> tuple[list[Path], ClusterSpec]:
+def stopped_history(
+    data_dir: Path, name: str, running: ClusterStatus | None
+) -> tuple[list[Path], ClusterSpec]:
     """The directories of the history's copies on this machine, and the cluster's spec. Raises
-    CommandFailedError if there is no such directory or no spec."""
+    CommandFailedError if there is no such directory or no spec, or if they are not those of the cluster that
+    is `running` under this name."""
     directory = data_dir / name
     found = copy_directories(directory)
     spec = state_file.load(directory, name) if found else None
@@ -97,6 +116,11 @@ def stopped_history(data_dir: Path, name: str) -> tuple[list[Path], ClusterSpec]
         raise CommandFailedError(
             f"no history of cluster {name!r} is running, and there is none in {directory}: check --name, or "
             "run this on the history's machine with the cluster's --data-dir"
+        )
+    if running is not None and running.cluster_id != spec.cluster_id:
+        raise CommandFailedError(
+            f"the history of the running cluster {name!r} is down, and {directory} has another cluster of "
+            "that name: give the running cluster's --data-dir"
         )
     return found, spec
 

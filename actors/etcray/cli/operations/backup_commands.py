@@ -8,7 +8,7 @@ import typer
 
 from etcray.cli.operations.migration_commands import migrate
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import Running
+from etcray.cli.options import Running, Target
 from etcray.errors import OptionsError
 
 app = Commands()
@@ -47,6 +47,8 @@ def backup(
     from etcray.cli.operations import backups
 
     if not check:
+        if keep is not None or take_over:
+            at = Target(json=at.json, given_name=at.given_name, address=at.address)
         backups.make(directory, at, keep, take_over=take_over)
     elif keep is not None or take_over:
         raise OptionsError(f"{'--take-over' if take_over else '--keep'} cannot be used with --check")

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import DataDirectory, Name, OutputOptions
+from etcray.cli.options import DataDirectory, OutputOptions, TargetName, stored_target
 from etcray.config.option_table import OPTIONS, UNSET
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.protocol.spec import NAME
@@ -19,7 +19,7 @@ app = Commands()
 
 @app.command()
 def delete(
-    name: Name = UNSET.name,
+    given_name: TargetName = None,
     data_dir: DataDirectory = UNSET.data_dir,
     address: Annotated[
         str | None,
@@ -52,6 +52,7 @@ def delete(
 
     from etcray.operations import deleting
 
+    name = stored_target(given_name, data_dir, address)
     if not NAME.fullmatch(name):
         raise OptionsError(f"{name!r} is not a valid cluster name")
 

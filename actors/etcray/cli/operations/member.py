@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import Running, duration_option
+from etcray.cli.options import Running, Target, duration_option
 from etcray_storage.protocol.types import MemberId
 
 if TYPE_CHECKING:
@@ -41,13 +41,18 @@ class MemberChangeOptions(Running):
         return lambda step: typer.echo(step, err=self.json)
 
 
+@dataclass(frozen=True)
+class MemberRemovalOptions(Target, MemberChangeOptions):
+    """The options of commands that may remove a member."""
+
+
 @app.command()
 def resize(
     nodes: Annotated[
         int, typer.Argument(metavar="N", help="Number of voting members: 1, 3, 5 or 7.", show_default=False)
     ],
     *,
-    at: MemberChangeOptions,
+    at: MemberRemovalOptions,
 ) -> None:
     """Resize a running cluster to N voting members. New members join as learners and are then promoted."""
     _show(at, lambda cluster: cluster.resize(nodes, timeout=at.timeout, tell=at.tell))
@@ -86,7 +91,7 @@ def add(
 
 
 @member_app.command()
-def remove(which: Member, *, at: MemberChangeOptions) -> None:
+def remove(which: Member, *, at: MemberRemovalOptions) -> None:
     """Remove a member and set its directory aside. A leader transfers leadership first."""
     _show(at, lambda cluster: cluster.remove_member(which, timeout=at.timeout, tell=at.tell))
 
@@ -101,7 +106,7 @@ def replace(
         ),
     ] = None,
     *,
-    at: MemberChangeOptions,
+    at: MemberRemovalOptions,
 ) -> None:
     """Replace a member: add a new one, and remove the old one once the new one is a voter."""
     _show(at, lambda cluster: cluster.replace_member(which, member_name, timeout=at.timeout, tell=at.tell))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import DataDirectory, Name, OutputOptions
+from etcray.cli.options import DataDirectory, OutputOptions, TargetName, stored_target
 from etcray.support.job_paths import persistent_path
 from etcray.support.shell import shell_word
 
@@ -24,7 +24,7 @@ app = Commands()
 @app.command()
 def recover(
     data_dir: DataDirectory = "./etcray-data",
-    name: Name = "default",
+    given_name: TargetName = None,
     yes: Annotated[
         bool, typer.Option("--yes", help="Recover. Without this option, only print the plan.")
     ] = False,
@@ -42,6 +42,7 @@ def recover(
     """
     from etcray.operations.recovery import Recovery
 
+    name = stored_target(given_name, data_dir)
     directory = persistent_path(data_dir) / name
     recovery = Recovery(directory, name)
     try:
@@ -50,7 +51,7 @@ def recover(
             recovery.carry_out(plan)
     finally:
         recovery.close()
-    of_name = "" if name == "default" else f" --name {name}"
+    of_name = "" if given_name is None else f" --name {name}"
     of_directory = "" if data_dir == "./etcray-data" else f" --data-dir {shell_word(data_dir)}"
     next_steps = _next_steps(plan, of_name, of_directory) if yes else [NOTHING_DONE]
     content = {**_as_json(plan), "recovered": yes, "notes": recovery.notes}

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from math import inf
 from typing import Final
 
 from etcray.protocol.spec import ClusterSpec, gateway_actor_name
+from etcray.protocol.status import MemberReport
 from etcray.runtime import autoscaler
 from etcray.runtime.autoscaler import NodeUsage
 from etcray.supervisor.lifecycle import Lifecycle
@@ -94,6 +95,12 @@ class Autoscaling:
             ),
             kept=frozenset([lifecycle.node, *(one.placed_on or one.ray_node for one in stateful)]),
         )
+
+    def removable(self, members: Iterable[MemberReport]) -> tuple[str, ...]:
+        """The names of the members whose nodes the autoscaler removes once they are idle."""
+        if not self._has_autoscaler:
+            return ()
+        return tuple(one.name for one in members if one.ray_node != self._head)
 
     def _run(self) -> None:
         problem = ""
