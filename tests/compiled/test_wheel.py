@@ -30,7 +30,7 @@ TESTS: Final = (
     "tests/member/test_driver.py",
     "tests/storage/kubernetes/test_decoding.py",
     *(f"tests/storage/machine/test_{name}.py" for name in ("machine", "machine_sessions", "plain", "txn")),
-    *(f"tests/storage/machine/test_{name}.py" for name in ("deadlines", "sliding_window")),
+    *(f"tests/storage/machine/test_{name}.py" for name in ("deadlines", "limiter_state", "sliding_window")),
     *(f"tests/storage/mvcc/test_{name}.py" for name in ("columns", "mvcc_key_index", "range")),
     "tests/storage/test_wire.py",
     "tests/testing/test_server.py",

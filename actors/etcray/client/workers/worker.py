@@ -61,6 +61,8 @@ CHECK_SECONDS: Final = 0.5
 """How often the worker asks whether its running items are still its own."""
 TURN_SECONDS_MAX: Final = 0.25
 """An item whose turn at the rate is further away returns to the queue."""
+RATE_REPORT_SECONDS: Final = 300.0
+"""A worker logs a wait for its rate that is at least so long."""
 HANG_SECONDS: Final = 300.0
 """A worker ends if it can start nothing because of calls that are this far beyond their time limit."""
 STOP_NOTICE_SECONDS: Final = 0.25
@@ -421,7 +423,13 @@ class AsyncWorker:
             )
         except RateLimitedError as refusal:
             self._admissions_owed = self._concurrency
-            return refusal.retry_after - TURN_SECONDS_MAX / 2
+            pause = refusal.retry_after - TURN_SECONDS_MAX / 2
+            if pause >= RATE_REPORT_SECONDS:
+                logger.warning(
+                    "the worker of the queue %r starts nothing for %d s: its rate of %d in %g s is used up",
+                    *(queue.name, pause, limit.rate, limit.period_ms / 1000),
+                )
+            return pause
         self._admissions_owed = max(0, self._admissions_owed - 1)
         return None
 
