@@ -10,7 +10,7 @@ import threading
 import time
 import warnings
 from collections.abc import Callable, Mapping
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from os import PathLike
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, Unpack
@@ -31,6 +31,7 @@ from etcray.errors import (
     ClusterNotFoundError,
     ClusterRunningError,
     NodeError,
+    NotBackedUpError,
     NotReadyError,
     RayError,
     naming_parameters,
@@ -53,6 +54,7 @@ from etcray.operations.backing_up import (
 from etcray.operations.cluster_membership import CHANGE_SECONDS, Membership, Teller, free_name, silent
 from etcray.operations.reconfiguring import reconfigure
 from etcray.operations.restarting import restart
+from etcray.operations.stopping import loss_by_stop
 from etcray.protocol.status import ClusterStatus, Death
 from etcray.runtime import ray_connection, ray_deaths, ray_runtime, run_file
 from etcray.runtime.ray_connection import RaySession
@@ -99,7 +101,7 @@ def _running_as(options: LaunchOptions) -> Cluster | None:
     try:
         cluster.status()
     except (ClusterNotFoundError, RayError):
-        cluster.stop()  # it was ended from outside, and the handle still holds its directory
+        cluster._stop()  # it was ended from outside, and the handle still holds its directory
         return None
     differing = [row.keyword for row in OPTIONS.values() if value_of(options, row) != value_of(before, row)]
     if differing:
@@ -138,7 +140,8 @@ class Cluster(Membership, Programs):
     """A handle on a cluster, from `launch` or `connect`. Thread-safe.
 
     As a context manager, it stops a cluster that this program launched, and only disconnects from one that it
-    connected to. It can be passed to and from Ray tasks: a copy connects by name when it is first used.
+    connected to, or that `stop` refuses to stop. It can be passed to and from Ray tasks: a copy connects by
+    name when it is first used.
     """
 
     def __init__(
@@ -278,7 +281,7 @@ class Cluster(Membership, Programs):
         if self._launched is not None and self._launched.outcome.action.was_running:
             self.close()
         else:
-            self.stop()
+            self._stop()
 
     @property
     def _is_launcher(self) -> bool:
@@ -383,11 +386,18 @@ class Cluster(Membership, Programs):
         timeout: Seconds | None = None,
         rows_max: int | None = None,
         time_zone: str | None = None,
+        show_secrets: bool = False,
     ) -> SqlResult:
         """Run a SQL query without credentials; see `Client.sql`."""
         with self.client(HISTORY_START_SECONDS) as client:
             return client.sql(
-                query, parameters, stale=stale, timeout=timeout, rows_max=rows_max, time_zone=time_zone
+                query,
+                parameters,
+                stale=stale,
+                timeout=timeout,
+                rows_max=rows_max,
+                time_zone=time_zone,
+                show_secrets=show_secrets,
             )
 
     def _ray_access(self, ray_options: Mapping[str, Any]) -> RayAccess:
@@ -553,9 +563,28 @@ class Cluster(Membership, Programs):
 
     # --- end ----------------------------------------------------------------------------------
 
-    def stop(self) -> None:
+    def stop(self, *, accept_data_loss: bool = False) -> None:
         """Stop every member cleanly and end all actors, even if another program launched them. The data is
-        kept. If this program started Ray for the cluster, Ray is stopped too. Idempotent."""
+        kept. If this program started Ray for the cluster, Ray is stopped too. Idempotent.
+
+        An autoscaler removes the idle nodes of a stopped cluster, with their disks. So on such nodes this
+        raises NotBackedUpError, unless the scheduled backups have every write, or with `accept_data_loss`."""
+        if not accept_data_loss and (loss := self._loss_by_stop()):
+            raise NotBackedUpError(f"{loss}. To stop it anyway, call stop(accept_data_loss=True)")
+        self._stop()
+
+    def _loss_by_stop(self) -> str:
+        """Empty if the supervisor does not answer, because such a cluster has to be stoppable."""
+        with self._ending:
+            if not self._is_held or self._session.is_own:
+                return ""
+            with suppress(ClusterNotFoundError, ClusterRunningError, NodeError, RayError):
+                self._asked = None
+                if (status := self.look(STATUS_SECONDS)) is not None:
+                    return loss_by_stop(status)
+            return ""
+
+    def _stop(self) -> None:
         with self._ending:
             if not self._is_held:
                 return
@@ -602,10 +631,14 @@ class Cluster(Membership, Programs):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if self._is_launcher:
-            self.stop()
-        else:
+        if not self._is_launcher:
             self.close()
+            return
+        try:
+            self.stop()
+        except NotBackedUpError as refusal:
+            self.close()
+            _warn(f"warning: the cluster keeps running: {refusal}")
 
     def __repr__(self) -> str:
         return f"Cluster({self.name!r})"

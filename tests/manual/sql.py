@@ -17,7 +17,7 @@ ARGUMENTS |= {"raft_log": "NULL", "raft_commands": "NULL", "json_changes": "NULL
 
 COLUMNS = {
     "key": "The key.",
-    "value": "The value; NULL if it was erased or redacted.",
+    "value": "The value; NULL if it was erased or redacted, or is a masked Kubernetes Secret.",
     "key_text": "The key as text; NULL if it is not valid UTF-8.",
     "value_text": "The value as text; NULL if it is not valid UTF-8.",
     "value_json": "The value as JSON, with [Kubernetes objects](../kubernetes-history.md) decoded; "

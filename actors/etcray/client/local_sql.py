@@ -6,8 +6,10 @@ import asyncio
 import concurrent.futures
 import os
 import tempfile
+import warnings
 from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,12 +28,13 @@ _LIMITS: Final = {"timeout": HISTORY_QUERY_MILLISECONDS_MAX / 1000, "rows_max": 
 class LocalCopy:
     """Exports the history, and opens the export. `sql` is the client's method."""
 
-    def __init__(self, directory: Directory) -> None:
+    def __init__(self, directory: Directory, show_secrets: bool) -> None:
+        self._show_secrets = show_secrets
         self._directory = directory
 
     def run(self, sql: Callable[..., SqlResult]) -> Connection:
         from etcray.sql import export_files
-        from etcray.sql.export import Export
+        from etcray.sql.export import MASKED, Export
         from etcray_storage.query.views.exported import connect
 
         is_kept = self._directory is not None
@@ -41,10 +44,13 @@ class LocalCopy:
             else tempfile.TemporaryDirectory()
         )
         with place as path, export_files.opened(Path(path)) as directory:
-            export = Export(directory, lambda query, parameters: sql(query, parameters, **_LIMITS))
+            ask = partial(sql, show_secrets=self._show_secrets, **_LIMITS)
+            export = Export(directory, ask, show_secrets=self._show_secrets)
             for _ in export.run(None, None):
                 pass
             contents = export.contents()
+            if directory.state.has_masked_secrets:
+                warnings.warn(MASKED.format("show_secrets=True"), RuntimeWarning, stacklevel=3)
             if is_kept:
                 directory.save_database(contents)
             return connect(contents, copies_rows=not is_kept)

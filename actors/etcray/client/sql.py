@@ -173,7 +173,9 @@ class SqlCall:
         rows_max: int | None,
         retry_seconds: float,
         time_zone: str | None = None,
+        show_secrets: bool = False,
     ) -> None:
+        self._target = "/sql?show_secrets=true" if show_secrets else "/sql"
         self._seconds = DEFAULT_TIMEOUT_SECONDS if timeout is None else timeout
         self._retry_seconds = retry_seconds
         self._body = msgspec.json.encode(
@@ -229,7 +231,7 @@ class SqlCall:
         if self._aborted:
             raise EtcrayError(Code.CANCELED, "the query was cancelled")
         headers = {"Content-Type": "application/json", "Accept": ARROW}
-        metadata, data = answer_of(exchange, "POST", "/sql", token, self._body, headers)
+        metadata, data = answer_of(exchange, "POST", self._target, token, self._body, headers)
         return SqlResult(
             int(metadata["etcray-revision"]),
             metadata["etcray-stale"] == "true",

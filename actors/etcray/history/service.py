@@ -364,6 +364,7 @@ class HistoryService:
             readable_through=readable_through,
             only_columns=request.only_columns,
             postgres=request.postgres,
+            masks_secrets=request.masks_secrets,
             withheld=control.doubt,
             warning=self._source_warning(),
             events_warning=events_warning,

@@ -44,6 +44,8 @@ class QueryRequest(msgspec.Struct, frozen=True, kw_only=True):
     """Return only the result's columns, without running the query."""
     postgres: dict[str, str] | None = None
     """The settings of the query's PostgreSQL session. If set, the query also sees PostgreSQL's catalog."""
+    masks_secrets: bool = False
+    """Mask the values of Kubernetes Secrets. A gateway sets this unless its client asks for them."""
 
 
 class QueryReply(msgspec.Struct, frozen=True, kw_only=True):

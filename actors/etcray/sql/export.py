@@ -32,7 +32,14 @@ from etcray_storage.history.prefix_gaps import PrefixGaps, joined, of_all_keys
 from etcray_storage.history.rows import LOST_DELETION_SUB, Gap, merged
 from etcray_storage.lineage import BEHIND_SOURCE, IMPORT_MARKER, Lineage, UnknownTime
 from etcray_storage.protocol.limits import MIB
-from etcray_storage.query.result_types import LINEAGE, PERMISSIONS, PREFIX_GAPS, WARNING, timeline_in
+from etcray_storage.query.result_types import (
+    LINEAGE,
+    PERMISSIONS,
+    PREFIX_GAPS,
+    SECRETS_MASKED,
+    WARNING,
+    timeline_in,
+)
 from etcray_storage.query.views import exported
 from etcray_storage.query.views.schema import EXPORT_COLUMNS, LAST_TIME_MS
 from etcray_storage.revisions.timeline import Timeline, timeline_of
@@ -46,6 +53,8 @@ ROW_BYTES: Final = 128
 """The approximate size of a row in a result, excluding its key and value."""
 FEW_REVISIONS: Final = 10_000
 """Measuring this many revisions costs less than a query for where their first file ends."""
+
+MASKED: Final = "this export lacks the values of Kubernetes Secrets: to get them, make a new one with {}"
 
 _BETWEEN: Final = "mod_revision BETWEEN ? AND ?"
 _ROWS: Final = (
@@ -108,7 +117,17 @@ Ask = Callable[[str, list[Any]], Answer]
 class Export:
     """One run of an export. Its methods raise what `ask` and the directory's methods raise."""
 
-    def __init__(self, directory: ExportDirectory, ask: Ask, rows_per_file: int = ROWS_PER_FILE) -> None:
+    def __init__(
+        self,
+        directory: ExportDirectory,
+        ask: Ask,
+        rows_per_file: int = ROWS_PER_FILE,
+        *,
+        show_secrets: bool = False,
+    ) -> None:
+        """`show_secrets` says whether `ask` asks for the values of Kubernetes Secrets."""
+        if show_secrets and directory.state.has_masked_secrets:
+            raise other_content(directory.path, " (its Kubernetes Secrets are masked)")
         self._directory = directory
         self._query = ask
         self._rows_per_file = rows_per_file
@@ -321,13 +340,21 @@ class Export:
     def _read(self, first: int, last: int) -> pa.Table:
         """The rows of one page. A page with a large revision is read in ranges of keys."""
         if not any(first <= revision <= last for revision in self._large):
-            return self._ask(_ROWS, [first, last]).arrow()
+            return self._changes(_ROWS, [first, last])
         pieces = [
-            self._ask(_ROWS_OF_KEYS, [first, last, start, end + b"\0"]).arrow()
+            self._changes(_ROWS_OF_KEYS, [first, last, start, end + b"\0"])
             for start, end in self._rows(_KEY_BOUNDS, BYTES_PER_FILE, first, last)
         ]
         order = [(name, "ascending") for name in ("mod_revision", "sub_revision", "key")]
         return pa.concat_tables([self._no_rows, *pieces]).sort_by(order)
+
+    def _changes(self, sql: str, parameters: list[Any]) -> pa.Table:
+        """Rows for a file. The directory records that it has masked values before any of them is written."""
+        rows, state = self._ask(sql, parameters).arrow(), self._directory.state
+        if SECRETS_MASKED.encode() in rows.schema.metadata[WARNING] and not state.has_masked_secrets:
+            state.has_masked_secrets = True
+            self._directory.save_state()
+        return rows
 
     def _pages(self, first: int, last: int) -> Iterator[tuple[int, int]]:
         """Consecutive ranges of revisions, up to the last one with a row, each small enough for a file."""

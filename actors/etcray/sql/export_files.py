@@ -69,6 +69,8 @@ class State(msgspec.Struct):
     """The lineage of the exported history. None if an earlier release wrote the files."""
     permissions: str = ""
     """The exporting user's permissions, as the metadata of a query result gives them."""
+    has_masked_secrets: bool = False
+    """Whether the files lack values of Kubernetes Secrets, which were masked."""
 
 
 def other_content(path: Path, why: str = "") -> CommandFailedError:

@@ -38,9 +38,9 @@ PythonFunction = tuple[Callable[..., str | None], Sequence[str]]
 SCHEMA: Final = "store"
 """The schema of the internal relations, which users cannot name."""
 
-_PURE_FUNCTIONS: Final = (POSTGRES_FUNCTION, "identify_kubernetes")
-"""PostgreSQL's functions must be allowed wherever an operator is. The other one runs before a grouping, which
-a correlated subquery would repeat for each outer row if it had side effects."""
+_PURE_FUNCTIONS: Final = (POSTGRES_FUNCTION, "identify_kubernetes", "masking_")
+"""PostgreSQL's functions must be allowed wherever an operator is. The others can run before a grouping,
+which a correlated subquery would repeat for each outer row if they had side effects."""
 
 _EXPLAIN: Final = re.compile(r"\s*EXPLAIN(\s+ANALYZE)?\s+", re.IGNORECASE)
 _PARAMETER_TYPE: Final = re.compile(

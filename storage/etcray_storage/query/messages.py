@@ -69,6 +69,8 @@ class Query(msgspec.Struct, frozen=True):
     """This is added to the warnings of a result that reads `raft_events`."""
     commands_warning: str = ""
     """This is added to the warnings of a result that calls `raft_commands()`."""
+    masks_secrets: bool = False
+    """Whether the values of Kubernetes Secrets are masked."""
 
 
 class LogRange(msgspec.Struct, frozen=True):

@@ -25,6 +25,11 @@ LOCAL_TIMES: Final = b"etcray.local_times"
 """Schema metadata: a JSON object of those times, each resolved with its offset."""
 WARNING: Final = b"etcray.warning"
 """Schema metadata: a warning that the result may be incomplete, or empty."""
+SECRETS_MASKED: Final = (
+    "the values of Kubernetes Secrets are masked: ask for them with --show-secrets, show_secrets in Python "
+    "and HTTP, or SET etcray.show_secrets = on in psql"
+)
+"""This is a part of the warning if the query has read a masked value."""
 LINEAGE: Final = b"etcray.lineage"
 """Schema metadata: the `lineage.Lineage` of the history, as JSON."""
 TIMELINE: Final = b"etcray.timeline"

@@ -52,6 +52,15 @@ def test_a_user_sees_only_the_keys_that_they_may_read(port, root):
         assert connection.execute(tables).fetchall() == [(1,)]
 
 
+def test_kubernetes_secrets_are_masked_until_asked_for(port, root):
+    root.put("/registry/secrets/shop/db", "hunter2")
+    query = "SELECT value_text FROM history WHERE key_text = '/registry/secrets/shop/db'"
+    with port.connect(user="root", password="root-canary") as connection:
+        assert connection.execute(query).fetchall() == [(None,)]
+        connection.execute("SET etcray.show_secrets = on")
+        assert connection.execute(query).fetchall() == [("hunter2",)]
+
+
 def test_psql_logs_in_with_a_password(port):
     assert port.psql("-At", "-c", "SELECT count(*), current_user FROM kv", password="ann-canary") == "2|ann\n"
 

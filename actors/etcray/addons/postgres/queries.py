@@ -150,6 +150,7 @@ class Queries:
             time_zone=zone_name,
             only_columns=only_columns,
             postgres=settings,
+            masks_secrets=settings["etcray.show_secrets"] == "off",
         )
         reply = await self._ask(request)
         if reply.error_code:

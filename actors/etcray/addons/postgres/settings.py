@@ -95,6 +95,7 @@ SETTINGS: Final = {
         Setting("TimeZone", "UTC", _zone, is_reported=True),
         Setting("statement_timeout", str(HISTORY_QUERY_MILLISECONDS), _timeout),
         Setting("etcray.rows_max", str(HISTORY_RESULT_ROWS), _rows),
+        Setting("etcray.show_secrets", "off", _one_of(_BOOLEANS)),
         Setting("etcray.stale", "off", _one_of(_BOOLEANS)),
         Setting("application_name", "", str, is_reported=True),
         Setting("client_encoding", "UTF8", _one_of(_ENCODINGS), is_reported=True),

@@ -10,7 +10,6 @@ from typing import Any, Final, NamedTuple
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.history import moments
 from etcray.cli.history.key_log import Display, field_lines, texts_json
-from etcray.cli.history.masking import masked_field
 from etcray.cli.history.pages import ROWS_MAX
 from etcray.cli.history.sql import QueryOptions, ask
 from etcray.cli.history.subjects import Subject
@@ -24,6 +23,7 @@ from etcray.support.terminal import say
 from etcray_storage.lineage import ALL_REVISIONS, Lineage
 from etcray_storage.protocol.limits import MIB
 from etcray_storage.query.changes.field_changes import Field
+from etcray_storage.query.changes.masking import masked_field
 from etcray_storage.query.views.change_log import CATEGORIES
 
 TIMELINE_BYTES_MAX: Final = 256 * MIB
@@ -97,7 +97,7 @@ def log(
     """Raises OptionsError or EtcrayError."""
     given = {**selection(subject, filters, display), "since": span[0], "until": span[1], "newest": limit}
     with at.client() as client:
-        found = search(client, given, QueryOptions(stale, ROWS_MAX, client.timeout))
+        found = search(client, given, QueryOptions(stale, ROWS_MAX, client.timeout, show_secrets=True))
     found.warnings += subject.warnings
     is_future = any(isinstance(one, int) and one > found.revision for one in span)
     if found.unknown and (is_future or not found.changes):

@@ -10,9 +10,8 @@ import typer
 
 from etcray.cli.client_options import SlowClientOptions
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import DataDirectory, Key, Prefix, Running
+from etcray.cli.options import DataDirectory, Key, Prefix, Running, Target
 from etcray.errors import OptionsError
-from etcray.support.job_paths import to_read
 
 Stale = Annotated[
     bool,
@@ -29,6 +28,12 @@ Output = Annotated[
     ),
 ]
 RowsMax = Annotated[int, typer.Option("--rows-max", help="Fail if the result has more rows.")]
+Unmasked = Annotated[
+    bool,
+    typer.Option(
+        "--show-secrets", help="Include the values of Kubernetes Secrets, which are otherwise masked."
+    ),
+]
 
 app = Commands()
 history_app = Commands(
@@ -69,6 +74,7 @@ def sql(
     output: Output = None,
     stale: Stale = False,
     rows_max: RowsMax = 100_000,
+    show_secrets: Unmasked = False,
     *,
     at: SlowClientOptions,
 ) -> None:
@@ -83,7 +89,7 @@ def sql(
     from etcray.cli.history import sql as program
     from etcray.cli.history import tables
 
-    query_options = program.QueryOptions(stale=stale, rows_max=rows_max, timeout_seconds=at.command_timeout)
+    query_options = program.QueryOptions(stale, rows_max, at.command_timeout, show_secrets)
     if query is None and sys.stdin.isatty() and output is None:
         from etcray.cli.history import sql_prompt
 
@@ -251,7 +257,7 @@ def prune(
     ] = False,
     data_dir: DataDirectory = "./etcray-data",
     *,
-    at: Running,
+    at: Target,
 ) -> None:
     """Free disk space by dropping the oldest revisions from the history, for good.
 
@@ -260,7 +266,7 @@ def prune(
     """
     from etcray.cli.history import prune as history_prune
 
-    history_prune.prune(keep, everything, str(to_read(data_dir)), at.or_stored_in(data_dir))
+    history_prune.prune(keep, everything, data_dir, at.or_stored_in(data_dir))
 
 
 @history_app.command()
@@ -277,7 +283,7 @@ def erase(
     ] = None,
     data_dir: DataDirectory = "./etcray-data",
     *,
-    at: Running,
+    at: Target,
 ) -> None:
     """Remove the past values of a key from the history, for good.
 
@@ -288,9 +294,7 @@ def erase(
     from etcray.cli.history import erase as history_erase
 
     is_named = at.given_name is not None
-    history_erase.erase(
-        key, prefix, before, str(to_read(data_dir)), at.or_stored_in(data_dir), is_named=is_named
-    )
+    history_erase.erase(key, prefix, before, data_dir, at.or_stored_in(data_dir), is_named=is_named)
 
 
 @history_app.command()
@@ -309,6 +313,7 @@ def export(
     rows_per_file: Annotated[
         int, typer.Option("--rows-per-file", help="Approximate number of rows per file.")
     ] = 500_000,
+    show_secrets: Unmasked = False,
     *,
     at: SlowClientOptions,
 ) -> None:
@@ -319,7 +324,7 @@ def export(
     """
     from etcray.cli.history import export as history_export
 
-    history_export.export(directory, from_revision, to_revision, rows_per_file, at)
+    history_export.export(directory, from_revision, to_revision, rows_per_file, at, show_secrets=show_secrets)
 
 
 @history_app.command()

@@ -11,7 +11,7 @@ from etcray.cli.history.sql import QueryOptions, ask
 from etcray.cli.interrupts import interruptible
 from etcray.errors import OptionsError
 from etcray.sql import export_files
-from etcray.sql.export import Export, within
+from etcray.sql.export import MASKED, Export, within
 from etcray.sql.export_files import DATABASE, ExportDirectory
 from etcray.support.job_paths import is_cached, is_object_url, local, persistent_path
 from etcray.support.shell import shell_word
@@ -23,7 +23,13 @@ ROWS_PER_FILE_MAX: Final = 1_000_000
 
 
 def export(
-    directory: str, first: int | None, last: int | None, rows_per_file: int, at: ClientOptions
+    directory: str,
+    first: int | None,
+    last: int | None,
+    rows_per_file: int,
+    at: ClientOptions,
+    *,
+    show_secrets: bool,
 ) -> None:
     """Write revisions `first` (None: all that the directory lacks) to `last` (None: now), both included."""
     begin = 1 if first is None else first
@@ -39,10 +45,16 @@ def export(
     database = _below(target, DATABASE)
     with interruptible(), at.client() as client, opening as opened:
         query_options = QueryOptions(
-            stale=False, rows_max=HISTORY_RESULT_ROWS_MAX, timeout_seconds=client.timeout
+            stale=False,
+            rows_max=HISTORY_RESULT_ROWS_MAX,
+            timeout_seconds=client.timeout,
+            show_secrets=show_secrets,
         )
         run = Export(
-            opened, lambda sql, parameters: ask(client, sql, parameters, query_options), rows_per_file
+            opened,
+            lambda sql, parameters: ask(client, sql, parameters, query_options),
+            rows_per_file,
+            show_secrets=show_secrets,
         )
         if first is None:
             begin = next((hole.first for hole in opened.holes(run.end)), run.end + 1)
@@ -56,6 +68,8 @@ def export(
         for gap in within(contents.gaps, begin, run.end):
             lacking = f"{gap.first} to {gap.last}"
             say(f"Warning: the history lacks revisions {lacking}: the export is incomplete there", sys.stderr)
+        if opened.state.has_masked_secrets:
+            say(f"Warning: {MASKED.format('--show-secrets')}", sys.stderr)
         if files and first is not None:
             _warn_of_overlap(opened, target, files, first, run.end)
         files_told = "1 file" if len(files) == 1 else f"{len(files)} files"
@@ -69,6 +83,7 @@ def export(
             "rows": total,
             "from_revision": begin,
             "to_revision": run.end,
+            "has_masked_secrets": opened.state.has_masked_secrets,
         }
         content |= {"database": database, "erased_values": run.erased_values}
         opened_as = f"./{database}" if database.startswith("-") else database

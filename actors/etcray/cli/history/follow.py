@@ -73,7 +73,7 @@ def _timelines(
     client: Client, selection: dict[str, Any], since: Moment | None, limit: int
 ) -> Iterator[change_log.Timeline]:
     """Yield the timeline so far, and then each addition to it."""
-    options = QueryOptions(False, ROWS_MAX, client.timeout)
+    options = QueryOptions(False, ROWS_MAX, client.timeout, show_secrets=True)
     found = change_log.search(client, {**selection, "since": since, "newest": limit}, options)
     if found.unknown:
         raise OptionsError("\n".join(found.unknown + found.warnings))

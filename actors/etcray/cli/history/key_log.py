@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from etcray.cli.client_options import ClientOptions
-from etcray.cli.history.masking import masked_pair
 from etcray.cli.history.moments import Moment
 from etcray.cli.history.pages import Queries, Row
 from etcray.cli.history.sql import ask
@@ -26,6 +25,7 @@ from etcray_storage.kubernetes import MAGIC, object_json
 from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.own_keys import OWN_PREFIX, hides_own_keys
 from etcray_storage.query.changes.field_changes import Field, compare
+from etcray_storage.query.changes.masking import masked_pair
 from etcray_storage.query.views.change_log import CATEGORIES, no_revision
 
 VALUE_CHARACTERS: Final = 60

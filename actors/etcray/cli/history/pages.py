@@ -26,7 +26,7 @@ class Queries:
 
     def __init__(self, client: Client, *, stale: bool) -> None:
         self.client: Final = client
-        self.options: Final = QueryOptions(stale, ROWS_MAX, client.timeout)
+        self.options: Final = QueryOptions(stale, ROWS_MAX, client.timeout, show_secrets=True)
         self.warnings: Final[list[str]] = []
 
     def warn(self, texts: Iterable[str | None]) -> None:

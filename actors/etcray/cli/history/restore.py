@@ -21,6 +21,7 @@ from etcray.client.restoring import NOW_MS
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.values import text_of
 from etcray_storage.protocol import deadlines
+from etcray_storage.query.changes.masking import MASK, is_secret
 
 _PREFIX_ADVICE: Final = "--prefix restores the keys that begin with it"
 
@@ -58,7 +59,7 @@ def restore(
         told = f"there is no key {text_of(key)} to delete; {_PREFIX_ADVICE}"
         at.answer({**done, "value": None}, [told])
     else:
-        _print_result(done, value, lease, at, "would be" if dry_run else "is")
+        _print_result(done, key, value, lease, at, "would be" if dry_run else "is")
 
 
 def parse(text: str, *, may_be_empty: bool = False) -> tuple[bytes, Moment]:
@@ -84,7 +85,7 @@ def _write(client: Client, key: bytes, value: bytes | None, deadline: int, seen:
 
 
 def _past(client: Client, key: bytes, revision: int) -> _Past:
-    query_options = QueryOptions(stale=False, rows_max=1, timeout_seconds=client.timeout)
+    query_options = QueryOptions(stale=False, rows_max=1, timeout_seconds=client.timeout, show_secrets=True)
     query = f"SELECT value, lease, {NOW_MS} FROM kv_at({revision}) WHERE key = ?"
     rows = ask(client, query, [key], query_options).fetchall()
     if not rows:
@@ -100,13 +101,12 @@ def _past(client: Client, key: bytes, revision: int) -> _Past:
 
 
 def _print_result(
-    done: dict[str, Any], value: bytes | None, lease: int, at: ClientOptions, verb: str
+    done: dict[str, Any], key: bytes, value: bytes | None, lease: int, at: ClientOptions, verb: str
 ) -> None:
-    what = (
-        "deleted"
-        if value is None
-        else f"its value at revision {done['from_revision']}: {text_of(value)[:200]}"
-    )
+    what = "deleted"
+    if value is not None:
+        text = MASK if is_secret(key, value) else text_of(value)[:200]
+        what = f"its value at revision {done['from_revision']}: {text}"
     shown = {**done, "value": None if value is None else text_of(value)}
     lines = [f"{done['key']} {verb} {what}"]
     if value is not None and deadlines.is_deadline(lease):

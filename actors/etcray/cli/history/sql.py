@@ -24,6 +24,8 @@ class QueryOptions(NamedTuple):
     stale: bool
     rows_max: int
     timeout_seconds: float
+    show_secrets: bool = False
+    """Commands that write values back, or mask them by themselves, always set this."""
 
 
 def run(
@@ -55,6 +57,7 @@ def ask(client: Client, text: str, parameters: Parameters, query_options: QueryO
         stale=query_options.stale,
         timeout=query_options.timeout_seconds,
         rows_max=query_options.rows_max,
+        show_secrets=query_options.show_secrets,
     )
 
 

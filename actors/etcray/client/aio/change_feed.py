@@ -41,7 +41,12 @@ class AsyncSource(Protocol):
     """The client methods that the feed uses."""
 
     async def sql(
-        self, query: str, parameters: Parameters | None = None, *, rows_max: int | None = None
+        self,
+        query: str,
+        parameters: Parameters | None = None,
+        *,
+        rows_max: int | None = None,
+        show_secrets: bool = False,
     ) -> SqlResult: ...
 
     async def get_prefix(self, prefix: Data, **options: Unpack[FilterOptions]) -> RangeResult: ...
@@ -121,7 +126,7 @@ class AsyncChanges:
     async def _fetch(self) -> None:
         cursor = self._cursor
         self._queried_at = time.monotonic()
-        result = await self._client.sql(*cursor.query(), rows_max=cursor.rows_max)
+        result = await self._client.sql(*cursor.query(), rows_max=cursor.rows_max, show_secrets=True)
         # SQL silently omits keys that the user may not read. Here that would be an unnoticed gap.
         await self._client.get_prefix(cursor.prefix, count_only=True)
         self._has_answer = True

@@ -270,11 +270,13 @@ class AsyncClient(AsyncCaller):
         timeout: Seconds | None = None,
         rows_max: int | None = None,
         time_zone: str | None = None,
+        show_secrets: bool = False,
     ) -> SqlResult:
         """Run one SELECT on the history (`SHOW TABLES` lists the tables). `parameters` is a list for ? or a
         mapping for $name. The result includes everything committed before the call, unless `stale` is set.
         `timeout` bounds the query in seconds (default 30); the client's own timeout bounds the attempts to
         reach the history. Timestamps without a zone are in `time_zone`, by default that of this process.
+        The values of Kubernetes Secrets are masked unless `show_secrets` is set.
         Raises SqlError, UnavailableError.
         A task that is cancelled while it waits cancels the query."""
         call = SqlCall(
@@ -285,18 +287,19 @@ class AsyncClient(AsyncCaller):
             rows_max=rows_max,
             retry_seconds=self.timeout,
             time_zone=time_zone,
+            show_secrets=show_secrets,
         )
         return await self._as_user(
             lambda token: call.run_in_thread(self._rotation, self._jitter, self._tls, token)
         )
 
-    async def duckdb(self, directory: Directory = None) -> Connection:
+    async def duckdb(self, directory: Directory = None, *, show_secrets: bool = False) -> Connection:
         """A DuckDB connection in this process with the history's tables and functions, for joins with
         DataFrames and files. It has the rows that this user may read, as of this call. They are held in
         memory, unless you give a `directory`. In that case they are exported there, and later calls fetch
-        only what is new. Raises SqlError, UnavailableError, and CommandFailedError for a directory that
-        cannot be used."""
-        return await LocalCopy(directory).run_in_thread(self.sql)
+        only what is new. `show_secrets` is as for `sql`. Raises SqlError, UnavailableError, and
+        CommandFailedError for a directory that cannot be used."""
+        return await LocalCopy(directory, show_secrets).run_in_thread(self.sql)
 
     async def plan_restore(
         self, prefix: Data, at: When, *, batch_keys: int = steps.TXN_OPS_MAX, timeout: Seconds | None = None

@@ -35,6 +35,7 @@ class AsyncStore(Protocol):
         *,
         timeout: float | None = None,
         rows_max: int | None = None,
+        show_secrets: bool = False,
     ) -> SqlResult: ...
 
     async def _call(self, call: calls.Call[_T], /) -> _T: ...
@@ -149,12 +150,13 @@ async def plan_restore(
     await client._call(calls.range(start, None, {"prefix": True, "count_only": True}))
     revision = await known_revision(client, restoring.keys_under(start), at, timeout)
     query, parameters = restoring.differences_query(start, revision)
-    found = await client.sql(query, parameters, timeout=timeout, rows_max=PLAN_KEYS_MAX)
+    found = await client.sql(query, parameters, timeout=timeout, rows_max=PLAN_KEYS_MAX, show_secrets=True)
     differences = [Difference(*row) for row in found.fetchall()]
     values: dict[bytes, bytes | None] = {}
     query = restoring.VALUES.format(past=revision, present=found.revision)
     for bounds in restoring.value_ranges(differences):
-        values.update((await client.sql(query, bounds, timeout=timeout, rows_max=PLAN_KEYS_MAX)).fetchall())
+        page = await client.sql(query, bounds, timeout=timeout, rows_max=PLAN_KEYS_MAX, show_secrets=True)
+        values.update(page.fetchall())
     writes = restoring.writes_for(differences, values)
     return AsyncRestorePlan(client, (revision, found.revision), differences, writes, batch_keys)
 

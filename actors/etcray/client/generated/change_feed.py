@@ -41,7 +41,12 @@ class Source(Protocol):
     """The client methods that the feed uses."""
 
     def sql(
-        self, query: str, parameters: Parameters | None = None, *, rows_max: int | None = None
+        self,
+        query: str,
+        parameters: Parameters | None = None,
+        *,
+        rows_max: int | None = None,
+        show_secrets: bool = False,
     ) -> SqlResult: ...
 
     def get_prefix(self, prefix: Data, **options: Unpack[FilterOptions]) -> RangeResult: ...
@@ -117,7 +122,7 @@ class Changes:
     def _fetch(self) -> None:
         cursor = self._cursor
         self._queried_at = time.monotonic()
-        result = self._client.sql(*cursor.query(), rows_max=cursor.rows_max)
+        result = self._client.sql(*cursor.query(), rows_max=cursor.rows_max, show_secrets=True)
         # SQL silently omits keys that the user may not read. Here that would be an unnoticed gap.
         self._client.get_prefix(cursor.prefix, count_only=True)
         self._has_answer = True

@@ -264,11 +264,13 @@ class Client(Caller):
         timeout: Seconds | None = None,
         rows_max: int | None = None,
         time_zone: str | None = None,
+        show_secrets: bool = False,
     ) -> SqlResult:
         """Run one SELECT on the history (`SHOW TABLES` lists the tables). `parameters` is a list for ? or a
         mapping for $name. The result includes everything committed before the call, unless `stale` is set.
         `timeout` bounds the query in seconds (default 30); the client's own timeout bounds the attempts to
         reach the history. Timestamps without a zone are in `time_zone`, by default that of this process.
+        The values of Kubernetes Secrets are masked unless `show_secrets` is set.
         Raises SqlError, UnavailableError."""
         call = SqlCall(
             query,
@@ -278,16 +280,17 @@ class Client(Caller):
             rows_max=rows_max,
             retry_seconds=self.timeout,
             time_zone=time_zone,
+            show_secrets=show_secrets,
         )
         return self._as_user(lambda token: call.run(self._rotation, self._jitter, self._tls, token))
 
-    def duckdb(self, directory: Directory = None) -> Connection:
+    def duckdb(self, directory: Directory = None, *, show_secrets: bool = False) -> Connection:
         """A DuckDB connection in this process with the history's tables and functions, for joins with
         DataFrames and files. It has the rows that this user may read, as of this call. They are held in
         memory, unless you give a `directory`. In that case they are exported there, and later calls fetch
-        only what is new. Raises SqlError, UnavailableError, and CommandFailedError for a directory that
-        cannot be used."""
-        return LocalCopy(directory).run(self.sql)
+        only what is new. `show_secrets` is as for `sql`. Raises SqlError, UnavailableError, and
+        CommandFailedError for a directory that cannot be used."""
+        return LocalCopy(directory, show_secrets).run(self.sql)
 
     def plan_restore(
         self, prefix: Data, at: When, *, batch_keys: int = steps.TXN_OPS_MAX, timeout: Seconds | None = None

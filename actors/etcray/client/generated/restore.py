@@ -36,6 +36,7 @@ class Store(Protocol):
         *,
         timeout: float | None = None,
         rows_max: int | None = None,
+        show_secrets: bool = False,
     ) -> SqlResult: ...
 
     def _call(self, call: calls.Call[_T], /) -> _T: ...
@@ -150,12 +151,13 @@ def plan_restore(
     client._call(calls.range(start, None, {"prefix": True, "count_only": True}))
     revision = known_revision(client, restoring.keys_under(start), at, timeout)
     query, parameters = restoring.differences_query(start, revision)
-    found = client.sql(query, parameters, timeout=timeout, rows_max=PLAN_KEYS_MAX)
+    found = client.sql(query, parameters, timeout=timeout, rows_max=PLAN_KEYS_MAX, show_secrets=True)
     differences = [Difference(*row) for row in found.fetchall()]
     values: dict[bytes, bytes | None] = {}
     query = restoring.VALUES.format(past=revision, present=found.revision)
     for bounds in restoring.value_ranges(differences):
-        values.update((client.sql(query, bounds, timeout=timeout, rows_max=PLAN_KEYS_MAX)).fetchall())
+        page = client.sql(query, bounds, timeout=timeout, rows_max=PLAN_KEYS_MAX, show_secrets=True)
+        values.update(page.fetchall())
     writes = restoring.writes_for(differences, values)
     return RestorePlan(client, (revision, found.revision), differences, writes, batch_keys)
 

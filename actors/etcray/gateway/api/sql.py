@@ -14,6 +14,7 @@ import uuid
 from collections.abc import AsyncGenerator
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, Protocol
+from urllib.parse import parse_qsl
 
 import msgspec
 
@@ -128,6 +129,10 @@ class SqlApi:
             return error_response(400, "invalid", f"invalid request: {error}")
         if body.timeout_ms < 0 or body.rows_max < 0:
             return error_response(400, "invalid", "timeout_ms and rows_max cannot be negative")
+        # This option is not in the body, where an older gateway would refuse it as an unknown field.
+        show_secrets = dict(parse_qsl(request.target.partition("?")[2], True)).get("show_secrets", "false")
+        if show_secrets not in ("true", "false"):
+            return error_response(400, "invalid", "show_secrets must be true or false")
         if self.channel is None and not self.is_kept:
             return error_response(501, "unavailable", self.why_absent)
         query = QueryRequest(
@@ -138,6 +143,7 @@ class SqlApi:
             timeout_ms=body.timeout_ms,
             rows_max=body.rows_max,
             time_zone=body.time_zone,
+            masks_secrets=show_secrets == "false",
         )
         reply = await self.query(by, query)
         if reply.error_code:

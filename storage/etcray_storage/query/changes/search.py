@@ -31,6 +31,7 @@ from etcray_storage.protocol.limits import MIB
 from etcray_storage.protocol.own_keys import OWN_PREFIX, hides_own_keys
 from etcray_storage.query.changes.field_changes import compare
 from etcray_storage.query.changes.filters import REJECTED, SHOWN, Filter, Filters, user_of
+from etcray_storage.query.changes.masking import is_secret, masked_field
 from etcray_storage.query.changes.pieces import (
     Piece,
     between,
@@ -134,6 +135,8 @@ class Search:
         self._bytes = 0
         self._newest_earlier: int | None = None
         self._stops_at = 0.0
+        self.has_masked = False
+        """Whether a field of a Secret was masked."""
 
     def rows(self) -> list[Row]:
         """Return the rows of the result, in no particular order."""
@@ -385,17 +388,22 @@ class Search:
                 self._hidden["no_manager"] += not self._filters.managers.accepts(None)
             elif not self._room():
                 self._count_earlier(change["main"], 1)
-            elif (details := self._details(change, old, new)) is None:
+            elif (details := self._details(change, old, new, self._is_masked(change, values))) is None:
                 self._hidden["status"] += 1
             else:
                 self._shown.append(_described(change, new or old) | details | {"manager": manager})
                 self._bytes += len(msgspec.json.encode(self._shown[-1]))
                 self._count += 1
 
-    def _details(self, change: Row, old: bytes | None, new: bytes | None) -> Row | None:
+    def _is_masked(self, change: Row, values: dict[tuple[int, int], bytes | None]) -> bool:
+        """A change is masked if its old or its new value is a Secret."""
+        stored = (values.get((change[f"{side}source"], change[f"{side}place"])) for side in ("before_", ""))
+        return self._sources.run.query.masks_secrets and any(is_secret(change["key"], one) for one in stored)
+
+    def _details(self, change: Row, old: bytes | None, new: bytes | None, is_masked: bool) -> Row | None:
         """Return the changed fields and the note, or None if only the status turns out to have changed. The
         digests cannot always tell: they also differ if the same content is encoded in another way."""
-        is_object, whole = change["identity"] is not None, bool(self._request.whole)
+        is_object, whole = is_masked or change["identity"] is not None, bool(self._request.whole)
         is_update = not change["tombstone"] and change["version"] != 1
         notes, fields = [], []
         if not change["tombstone"] and new is None:
@@ -409,7 +417,8 @@ class Search:
             found = compare(old, new, is_object=is_object, whole=whole, with_status=with_status)
             if is_update and found.is_status and not with_status:
                 return None
-            fields = found.fields
+            fields = list(map(masked_field, found.fields)) if is_masked else found.fields
+            self.has_masked |= fields != found.fields
             if found.more:
                 notes.append(f"{found.more} more fields")
             if is_update and not fields:

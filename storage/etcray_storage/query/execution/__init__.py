@@ -9,6 +9,7 @@
 
     constants       evaluates the bounds on times
     readable        hides the rows that the user may not read
+    secrets         masks the values of Kubernetes Secrets
     large_values    reads the values that are too large for DuckDB's joins
     raft_log        finds the entries of the members' logs that `raft_log()` needs
     log_commands    decodes those entries for `raft_commands()`

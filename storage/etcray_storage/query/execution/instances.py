@@ -37,10 +37,19 @@ from etcray_storage.query.execution.large_values import (
     spill_for_joins,
 )
 from etcray_storage.query.execution.readable import readable_parts, readable_rows
+from etcray_storage.query.execution.secrets import Masks
 from etcray_storage.query.messages import Run
 from etcray_storage.query.views import value_lookup
 from etcray_storage.query.views.change_log import SEARCH_FUNCTION
-from etcray_storage.query.views.schema import PYTHON_FUNCTIONS, WITHHELD_MARK, Deletions, GapTime, statements
+from etcray_storage.query.views.schema import (
+    OF_REVISIONS,
+    OF_STATES,
+    PYTHON_FUNCTIONS,
+    WITHHELD_MARK,
+    Deletions,
+    GapTime,
+    statements,
+)
 
 ROWS_PER_BATCH: Final = 8_192
 
@@ -55,12 +64,14 @@ class Instances:
         deadline: float,
         dialect: Dialect,
         tail_digests: TailDigests,
+        masks: Masks,
         spare: Spare,
         is_interrupted: Callable[[], bool],
     ) -> None:
         self.deadline = deadline
         self._python_functions = {**PYTHON_FUNCTIONS, **dialect.python_functions}
         self._tail_digests = tail_digests
+        self.masks = masks
         self._spare = spare
         self._is_interrupted = is_interrupted
         self._engine: QueryEngine | None = None
@@ -104,7 +115,12 @@ class Instances:
     ) -> AbstractContextManager[QueryEngine]:
         """An instance with these tables as the user may see them, and `more` statements."""
         lookups = self._value_functions(run, relations["tail"]) if self._looks_up_values else {}
-        functions = self._functions(partial(self._search, run, relations["tail"], gap_times)) | lookups
+        functions = (
+            self._functions(partial(self._search, run, relations["tail"], gap_times))
+            | lookups
+            | self.masks.functions()
+        )
+        masks_secrets = self._masks_secrets(run, tables)
         if lookups:
             run = msgspec.structs.replace(run, threads=1)
             relations = {**relations, "tail": in_small_batches(relations["tail"])}
@@ -127,12 +143,19 @@ class Instances:
             readable=run.query.readable,
             prefix_gaps=run.prefix_gaps,
             queue_keys=run.queue_keys,
+            masks_secrets=masks_secrets,
         )
         if run.query.readable is None:
             made = define(run.parts, request_files=run.request_files)
             return self._begin(run, relations, [*made, *more], [*run.parts, *run.request_files], functions)
         readable = self._readable(run, relations, tables)
         return self._begin(run, readable, [*define((), gap_times=gap_times), *more], (), functions)
+
+    def _masks_secrets(self, run: Run, tables: Set[str]) -> bool:
+        if not run.query.masks_secrets or run.query.only_columns or not tables & (OF_REVISIONS | OF_STATES):
+            return False
+        with self._reading_parts():
+            return self.masks.are_needed(run.parts)
 
     def planner(
         self, run: Run, relations: Mapping[str, pa.Table], tables: Set[str], more: Sequence[str]
@@ -227,7 +250,9 @@ class Instances:
             if run.query.withheld:
                 raise QueryFailedError(Failure.INVALID, WITHHELD_MARK)
             sources = self.sources(run, tail)
-            rows = Search(sources, gap_times, msgspec.json.decode(request, type=Request)).rows()
+            search = Search(sources, gap_times, msgspec.json.decode(request, type=Request))
+            rows = search.rows()
+            self.masks.are_used |= search.has_masked
             return b"\n".join(map(msgspec.json.encode, rows)).decode() or None
 
     def _value_functions(self, run: Run, tail: pa.Table) -> dict[str, VectorFunction]:

@@ -72,6 +72,15 @@ def collect(
     return out.getvalue(), rows
 
 
+def with_warning(stream: bytes, note: str) -> bytes:
+    """Add to the warning of a finished result. The schema is the first message of its stream."""
+    source = pa.BufferReader(stream)
+    schema = pa.ipc.read_schema(pa.ipc.read_message(source))
+    warning = b"; ".join(filter(None, (schema.metadata[WARNING], note.encode())))
+    head = schema.with_metadata({**schema.metadata, WARNING: warning}).serialize()
+    return b"".join((head, memoryview(stream)[source.tell() :]))
+
+
 def listing(metadata: dict[bytes, bytes], *, sees_all: bool) -> tuple[bytes, int]:
     """SHOW TABLES, from the documented tables. DuckDB's own would list internal ones."""
     entries = [

@@ -26,6 +26,7 @@ from etcray_storage.query.execution.constants import Constants
 from etcray_storage.query.execution.gathering import Gatherer, local_times
 from etcray_storage.query.execution.instances import ROWS_PER_BATCH, Instances
 from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macros, ranges_of
+from etcray_storage.query.execution.secrets import Masks, TailSecrets
 from etcray_storage.query.messages import (
     REFUSED,
     TOO_MANY_ROWS,
@@ -35,7 +36,7 @@ from etcray_storage.query.messages import (
     QueryAnswer,
     Run,
 )
-from etcray_storage.query.result_types import PARAMETER_TYPES, SQL_TYPE
+from etcray_storage.query.result_types import PARAMETER_TYPES, SECRETS_MASKED, SQL_TYPE
 from etcray_storage.query.views.schema import LATE_TIME, OF_MEMBERS
 
 
@@ -51,6 +52,7 @@ class Sandbox:
         """It is set while a query runs, so that another thread can call `interrupt`."""
         self._interrupted = False
         self._tail_epoch, self._tail_digests = -1, TailDigests()
+        self._tail_secrets = TailSecrets()
         self._described: dict[str, list[tuple[str, str]]] = {}
         """The columns of the tables for which a dialect has asked."""
 
@@ -59,13 +61,15 @@ class Sandbox:
         begun, query = time.monotonic(), run.query
         if run.tail_epoch != self._tail_epoch:  # the old tail may have values that are erased now
             self._tail_epoch, self._tail_digests = run.tail_epoch, TailDigests()
+            self._tail_secrets = TailSecrets()
         if query.readable is not None and 0 < query.readable_through < run.position:
             run = msgspec.structs.replace(run, position=query.readable_through)
             if any(gap.first <= run.position <= gap.last for gap in run.gaps):
                 return QueryAnswer(UNAVAILABLE, wording.dropped(run.position), run.position)
         dialect, deadline = self._dialect_of(query), begun + query.timeout_ms / 1000
+        masks = Masks(relations["tail"], self._tail_secrets)
         self._running = Instances(
-            deadline, dialect, self._tail_digests, self._spare, lambda: self._interrupted
+            deadline, dialect, self._tail_digests, masks, self._spare, lambda: self._interrupted
         )
         try:
             answer = self._answer(self._running, run, relations, dialect)
@@ -114,6 +118,8 @@ class Sandbox:
                 arrow, rows = results.listing(metadata, sees_all=query.readable is None)
             else:
                 arrow, rows = self._execute(instances, run, relations, prepared)
+                if instances.masks.are_used:
+                    arrow = results.with_warning(arrow, SECRETS_MASKED)
         except RefusedError as error:
             return failure(REFUSED, str(error))
         except results.TooMuchError as error:
@@ -132,6 +138,8 @@ class Sandbox:
         that check and with the error's text as its warning."""
         if prepared.allowed.log_calls:
             relations = {"log_rows": LOG_ROWS_SCHEMA.empty_table(), **relations}
+            if run.query.masks_secrets and run.has_payloads:
+                relations = {**relations, "log_rows": instances.masks.of_log(relations["log_rows"])}
         unknown_times = deciding.unknown_times(run, prepared, int(time.time() * 1000))
         attempt = partial(self._attempt, instances, run, relations, prepared)
         planned = partial(instances.with_either_plan, run, relations["tail"], prepared)

@@ -31,9 +31,10 @@ IS_RECEIPT: Final = is_receipt_sql("try(decode(key))")
 """A condition on the rows of the files. Those of 0.3 have receipts."""
 
 _ERASED: Final = """WITH covered AS (
-        SELECT filename, r.key, mod_revision, op = 'put' AND value IS NOT NULL AS has_value, e.id, e.kind,
-            e.before_revision, e.revision
-        FROM rows r JOIN erasures e ON r.key >= e.key AND (r.key < e.range_end OR e.range_end = ''::BLOB)),
+        SELECT filename, r.key, mod_revision, e.id, e.kind, e.before_revision, e.revision,
+            op = 'put' AND (value IS NOT NULL OR decoded IS NOT NULL) AS has_value
+        FROM (FROM rows UNION ALL BY NAME SELECT NULL::VARCHAR AS decoded WHERE false) r
+        JOIN erasures e ON r.key >= e.key AND (r.key < e.range_end OR e.range_end = ''::BLOB)),
     newest AS (
         SELECT id, key, max(mod_revision) AS newest
         FROM (SELECT id, key, mod_revision FROM covered WHERE mod_revision <= revision

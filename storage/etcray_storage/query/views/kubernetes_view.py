@@ -15,6 +15,7 @@ from typing import Final
 
 from etcray_storage.kubernetes.kinds import KEY, kinds_by_resource
 from etcray_storage.kubernetes.managers import DELETION_FIELDS
+from etcray_storage.query.views.masked_columns import masked_json
 from etcray_storage.query.views.value_lookup import WithValues
 
 NAME: Final = "regexp_extract(key_text, '[^/]*$')"
@@ -79,15 +80,14 @@ _FIELD_MANAGER: Final = f"""CASE WHEN previous_object IS NULL AND version <> 1 T
 """An expression over these four columns and `version`."""
 
 
-def kubernetes_history(changes: str) -> str:
+def kubernetes_history(changes: str, masks_secrets: bool) -> str:
     """`changes` selects the columns of `history_with_previous` and `objects`."""
+    new, old = masked_json("", "previous_").values() if masks_secrets else ("object", "previous_object")
     return f"""CREATE VIEW kubernetes_history AS
     SELECT key, key_text, coalesce(object, previous_object)->>'$.apiVersion' AS api_version, kind, namespace,
         name, coalesce(object, previous_object)->>'$.metadata.uid' AS uid, op, mod_revision, version,
         committed_at, {_FIELD_MANAGER} AS field_manager,
-        {_PATHS} AS changed_paths, object, previous_object, lease_expired, time_source
+        {_PATHS} AS changed_paths, {new} AS object, {old} AS previous_object, lease_expired, time_source
     FROM (SELECT *, {_BOTH_ENTRIES}
-          FROM (SELECT key, key_text, kind, namespace, {NAME} AS name, op, mod_revision, version,
-                    committed_at, value_json AS object, previous_value_json AS previous_object, lease_expired,
-                    time_source
+          FROM (SELECT *, {NAME} AS name, value_json AS object, previous_value_json AS previous_object
                 FROM ({changes})))"""

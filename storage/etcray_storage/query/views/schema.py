@@ -21,6 +21,9 @@ Kubernetes objects: here it calls `PYTHON_FUNCTIONS`, and an export stores its r
 looked up there, because a revision may consist of receipts alone. And rows are fetched there by keys that
 `store.rows` has given: DuckDB would take filtered rows for the smaller side of a join, and hold their values.
 
+A view with values passes them through `masked_columns` if the query may meet Secrets that it has not asked
+for. An export has no `value` for a masked Secret, but its masked JSON in `decoded`.
+
 For a user who may not read every key, `store.rows` has only the permitted rows (`readable`). Revisions, gaps,
 compactions and members are the same for all users.
 """
@@ -45,6 +48,7 @@ from etcray_storage.query.syntax.key_ranges import ALL_QUEUES
 from etcray_storage.query.syntax.sql_tokens import literal
 from etcray_storage.query.views import attempt_view, change_log, json_paths, lock_view, prefix_macros
 from etcray_storage.query.views.kubernetes_view import kubernetes_history, objects
+from etcray_storage.query.views.masked_columns import Masking, masked, unmasked
 from etcray_storage.query.views.value_lookup import WithValues, joined
 from etcray_storage.revisions.timeline import Suspect, Timeline
 
@@ -158,6 +162,8 @@ _FAIL_IN_EXPORT: Final = "CREATE MACRO store.fail(reason) AS error(reason)"
 
 _NO_TIMELINE: Final = Timeline()
 _IS_PROTOBUF: Final = f"value[:{len(MAGIC)}] = unhex('{MAGIC.hex()}')"
+_IS_DECODED: Final = f"({_IS_PROTOBUF} OR value IS NULL)"
+"""The rows whose JSON an export stores: protobufs, and masked Secrets."""
 _EXPIRY_AUTHOR: Final = f"decode(unhex('{EXPIRY_AUTHOR.encode().hex()}'))"
 _OBSERVED_AUTHOR: Final = f"decode(unhex('{OBSERVED_AUTHOR.encode().hex()}'))"
 _LATE_AUTHOR: Final = f"decode(unhex('{LATE_AUTHOR.encode().hex()}'))"
@@ -186,7 +192,7 @@ _HISTORY_COLUMNS: Final = f"{_CHANGE_COLUMNS}, {_LEASE_EXPIRED} AS lease_expired
 
 EXPORT_COLUMNS: Final = f"""key, value, mod_revision, sub_revision, create_revision, version, lease, op,
     committed_at, author, lease_expired, time_source,
-    CASE WHEN {_IS_PROTOBUF} THEN value_json::VARCHAR END AS decoded"""
+    CASE WHEN {_IS_DECODED} THEN value_json::VARCHAR END AS decoded"""
 """What to select from `history` for an export, so that `statements` can define all tables over it."""
 
 
@@ -233,7 +239,8 @@ def _json_macro(name: str, parameters: str, of_protobuf: str) -> str:
     escape = r"CASE hex(value[:2]) WHEN 'FFFE' THEN '\\u\2\1' WHEN 'FEFF' THEN '\\u\1\2' END"
     escapes = f"regexp_replace(hex(value[3:]), '(..)(..)|..', {escape}, 'g')"
     utf_16 = f"""try_cast('"' || {escapes} || '"' AS JSON)->>'$'"""
-    return f"""CREATE MACRO store.{name}({parameters}) AS try_cast(CASE WHEN {_IS_PROTOBUF} THEN {of_protobuf}
+    is_decoded = _IS_DECODED if of_protobuf == "decoded" else _IS_PROTOBUF
+    return f"""CREATE MACRO store.{name}({parameters}) AS try_cast(CASE WHEN {is_decoded} THEN {of_protobuf}
         ELSE coalesce(ltrim(try(decode(value)), chr(65279)), {utf_16}) END AS JSON)"""
 
 
@@ -255,6 +262,7 @@ def statements(
     readable: Sequence[tuple[bytes, bytes]] | None = None,
     prefix_gaps: PrefixGaps = (),
     queue_keys: Sequence[tuple[bytes, bytes]] | None = None,
+    masks_secrets: bool = False,
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
@@ -272,17 +280,18 @@ def statements(
     identity = "decoded" if exported else "identify_kubernetes(value)"
     pairs = _LISTED_PAIRS if has_pairs else _pairs(deletions=deletions)
     with_both = partial(with_values, value="main", before_value="before_main")
+    masking = masked if masks_secrets else unmasked
     made = {
-        "history": f"CREATE VIEW history AS SELECT {_HISTORY_COLUMNS} FROM store.rows",
-        "history_with_previous": f"""CREATE VIEW history_with_previous
-            AS SELECT {_PREVIOUS_COLUMNS} FROM {with_both(pairs)}""",
-        **_states(position, with_values),
+        "history": "CREATE VIEW history AS " + masking(f"SELECT {_HISTORY_COLUMNS} FROM store.rows"),
+        "history_with_previous": "CREATE VIEW history_with_previous AS "
+        + masking(f"SELECT {_PREVIOUS_COLUMNS} FROM {with_both(pairs)}", old="previous_"),
+        **_states(position, with_values, masking),
         "revision_at": f"""CREATE MACRO revision_at("timestamp")
             AS {_revision_at('"timestamp"::TIMESTAMPTZ')}""",
-        "changes": _changes(with_values, CORRELATED_CHANGES in names),
+        "changes": _changes(with_values, masking, CORRELATED_CHANGES in names),
         "change_log": change_log.MACRO,
         "expires_at": _EXPIRES_AT,
-        "history_of": _history_of(with_values),
+        "history_of": _history_of(with_values, masking),
         "prefixes": _PREFIXES,
         "lifetimes": f"CREATE VIEW lifetimes AS {_LIFETIMES.format(rows=_rows_of_keys_with(deletions))}",
         "store.differences": json_paths.DIFFERENCES,
@@ -296,7 +305,7 @@ def statements(
     if "kubernetes_history" in names:
         of_objects = _pairs_of_objects(with_values, has_pairs)
         made["kubernetes_history"] = kubernetes_history(
-            f"SELECT {_PREVIOUS_COLUMNS}, kind, namespace FROM {with_both(of_objects)}"
+            f"SELECT {_PREVIOUS_COLUMNS}, kind, namespace FROM {with_both(of_objects)}", masks_secrets
         )
     wanted = set(names).union(*(_NEEDS.get(name, ()) for name in names))
     chosen = [statement for name, statement in made.items() if name in wanted]
@@ -495,13 +504,16 @@ def _checking(types: str, *revisions: str) -> str:
         WHERE checked_revision < 1 GROUP BY checked_revision"""
 
 
-def _states(position: int, with_values: WithValues) -> dict[str, str]:
+def _states(position: int, with_values: WithValues, masking: Masking) -> dict[str, str]:
+    def keys(at: str) -> str:
+        return masking(f"SELECT {_STATE_COLUMNS} FROM {_newest(at, with_values)}")
+
     def state(at: str) -> str:
-        return f"SELECT {_STATE_COLUMNS} FROM {_newest(at, with_values)} {_checking(_STATE_TYPES, at)}"
+        return f"{keys(at)} {_checking(_STATE_TYPES, at)}"
 
     at_revision, at_time = "store.known_revision(revision::BIGINT)", _revision_at('"timestamp"::TIMESTAMPTZ')
     return {
-        "kv": f"CREATE VIEW kv AS SELECT {_STATE_COLUMNS} FROM {_newest(str(position), with_values)}",
+        "kv": f"CREATE VIEW kv AS {keys(str(position))}",
         "kv_at": f"CREATE MACRO kv_at(revision) AS TABLE {state(at_revision)}",
         "kv_as_of": f'CREATE MACRO kv_as_of("timestamp") AS TABLE {state(at_time)}',
     }
@@ -607,26 +619,27 @@ _CORRELATED_KEYS: Final = f"""(
         USING (key, new_main)"""
 
 
-def _changes(with_values: WithValues, is_correlated: bool) -> str:
+def _changes(with_values: WithValues, masking: Masking, is_correlated: bool) -> str:
     keys = _CORRELATED_KEYS if is_correlated else _CHANGED_KEYS
     types = "BLOB VARCHAR VARCHAR BLOB BLOB VARCHAR VARCHAR BIGINT BIGINT JSON JSON"
-    return f"""CREATE MACRO changes(from_revision, to_revision) AS TABLE SELECT key, key_text,
+    rows = f"""SELECT key, key_text,
         CASE WHEN old_main IS NULL THEN 'added' WHEN new_main IS NULL THEN 'removed' ELSE 'changed'
             END AS change,
         old_value, new_value, {_text("old_value")} AS old_value_text, {_text("new_value")} AS new_value_text,
         old_main AS old_mod_revision, new_main AS new_mod_revision,
         store.value_json(old_value, old_main, old_decoded) AS old_value_json,
         store.value_json(new_value, new_main, new_decoded) AS new_value_json
-    FROM {with_values(keys, old_value="old_main", new_value="new_main")}
+    FROM {with_values(keys, old_value="old_main", new_value="new_main")}"""
+    return f"""CREATE MACRO changes(from_revision, to_revision) AS TABLE {masking(rows, "new_", "old_")}
     {_checking(types, _revision_of("from_revision"), _revision_of("to_revision"))}"""
 
 
-def _history_of(with_values: WithValues) -> str:
+def _history_of(with_values: WithValues, masking: Masking) -> str:
     rows = """(FROM store.rows
         WHERE key = CASE WHEN typeof(name) = 'BLOB' THEN name::BLOB ELSE encode(name::VARCHAR) END
         ORDER BY main)"""
-    return f"""CREATE MACRO history_of(name) AS TABLE SELECT {_HISTORY_COLUMNS}
-        FROM {with_values(rows, value="main")}"""
+    changes = f"SELECT {_HISTORY_COLUMNS} FROM {with_values(rows, value='main')}"
+    return f"CREATE MACRO history_of(name) AS TABLE {masking(changes)}"
 
 
 _EXPIRES_AT: Final = f"""CREATE MACRO expires_at(lease) AS

@@ -1,7 +1,7 @@
 /**
  * The SQL area: queries over all revisions, with results as a grid, a plot or a file.
  */
-import { isAbort, post, sql } from "../shared/calls.js";
+import { isAbort, post, sql, sqlPath } from "../shared/calls.js";
 import { button, mayDiscard, showError, textOf } from "../shared/components.js";
 import { buttons, caution, element, fill, go, quiet, remark } from "../shared/dom.js";
 import { count, duration } from "../shared/format.js";
@@ -58,13 +58,14 @@ export function open(place, signal) {
   const stop = element("button", { hidden: true, onclick: () => asking.abort() }, "Cancel");
   const keep = button("Save", async () => (opened = await save(editor.text.value, opened)));
   isCopy().then((is) => is && keep.remove());
+  const secrets = element("input", { type: "checkbox", name: "secrets" });
   const state = element("p", { class: "quiet", role: "status" }, "Ctrl+Enter runs it, Tab completes a word, Ctrl+Space lists completions");
   const outcome = element("div", { class: "outcome" });
   const work = element(
     "section",
     { class: "work", "aria-label": "Query and result" },
     editor.box,
-    buttons(start, stop, keep, state),
+    buttons(start, stop, keep, element("label", {}, secrets, " Show Secrets"), state),
     outcome,
   );
   place.append(showSources(editor, signal), showSavedQueries(load, signal), work);
@@ -99,9 +100,10 @@ export function open(place, signal) {
     stop.hidden = false;
     outcome.setAttribute("aria-busy", "true");
     try {
-      const answer = await sql(query, [], { signal: own.signal, rows_max: ROWS_MAX, repeatMs: REPEAT_MS_MAX });
+      const showsSecrets = secrets.checked;
+      const answer = await sql(query, [], { signal: own.signal, showsSecrets, rows_max: ROWS_MAX, repeatMs: REPEAT_MS_MAX });
       state.textContent = summary(answer);
-      fill(outcome, showAnswer(query, answer));
+      fill(outcome, showAnswer(query, answer, showsSecrets));
     } catch (error) {
       if (asking === own) {
         state.textContent = isAbort(error) ? "Cancelled" : "";
@@ -139,8 +141,8 @@ function summary({ row_count, revision, stale, elapsed_ms, local_times, time_zon
   return `${rows}, ${duration(elapsed_ms / 1000)}${zones.length ? `; in ${time_zone}: ${zones.join(", ")}` : ""}`;
 }
 
-/** @param {string} query @param {SqlAnswer} answer */
-function showAnswer(query, answer) {
+/** @param {string} query @param {SqlAnswer} answer @param {boolean} showsSecrets */
+function showAnswer(query, answer, showsSecrets) {
   const place = element("div", { class: "answer" });
   const forms = { Grid: () => makeGrid(answer), ...(canPlot(answer) && { Plot: () => makePlot(answer) }) };
   const choices = Object.entries(forms).map(([name, make]) => {
@@ -152,7 +154,7 @@ function showAnswer(query, answer) {
     };
     return element("button", { onclick: choose }, name);
   });
-  const files = FILES.map(([name, type, ending]) => button(name, () => download(query, type, ending)));
+  const files = FILES.map(([name, type, ending]) => button(name, () => download(query, type, ending, showsSecrets)));
   choices[0].click();
   return [
     answer.warning && caution(`Warning: ${answer.warning}`),
@@ -166,10 +168,13 @@ function showAnswer(query, answer) {
   ];
 }
 
-/** Runs the query again, so the file has current data. @param {string} query @param {string} type @param {string} ending */
-async function download(query, type, ending) {
+/**
+ * Runs the query again, so the file has current data.
+ * @param {string} query @param {string} type @param {string} ending @param {boolean} showsSecrets
+ */
+async function download(query, type, ending, showsSecrets) {
   const time_zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
-  const response = await post("sql", JSON.stringify({ query, time_zone, rows_max: FILE_ROWS_MAX }), { headers: { accept: type } });
+  const response = await post(sqlPath(showsSecrets), JSON.stringify({ query, time_zone, rows_max: FILE_ROWS_MAX }), { headers: { accept: type } });
   const address = URL.createObjectURL(await response.blob());
   element("a", { href: address, download: `etcray-revision-${response.headers.get("etcray-revision")}.${ending}` }).click();
   setTimeout(() => URL.revokeObjectURL(address), 60_000);

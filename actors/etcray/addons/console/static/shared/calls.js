@@ -34,15 +34,21 @@ export async function call(path, request = {}, signal) {
 /**
  * @param {string} query
  * @param {any[] | Record<string, any>} [parameters] For `?`, or for names such as `$key`. Bytes are `{ base64: … }`.
- * @param {{ signal?: AbortSignal, stale?: boolean, rows_max?: number, timeout_ms?: number, repeatMs?: number }} [options]
+ * @param {{ signal?: AbortSignal, stale?: boolean, showsSecrets?: boolean, rows_max?: number, timeout_ms?: number, repeatMs?: number }} [options]
  *   `stale`: do not wait for the newest revision. `repeatMs`: as for `post`.
+ *   `showsSecrets`: do not mask Kubernetes Secrets.
  * @returns {Promise<SqlAnswer>}
  */
-export async function sql(query, parameters = [], { signal, repeatMs, ...options } = {}) {
+export async function sql(query, parameters = [], { signal, repeatMs, showsSecrets = false, ...options } = {}) {
   const time_zone = Intl.DateTimeFormat().resolvedOptions().timeZone ?? "UTC";
   const body = JSON.stringify({ query, parameters, time_zone, ...options });
-  const response = await post("sql", body, { signal, isRepeated: Boolean(signal), repeatMs });
+  const response = await post(sqlPath(showsSecrets), body, { signal, isRepeated: Boolean(signal), repeatMs });
   return response.json();
+}
+
+/** @param {boolean} showsSecrets */
+export function sqlPath(showsSecrets) {
+  return showsSecrets ? "sql?show_secrets=true" : "sql";
 }
 
 const AGAIN_MS = 500;

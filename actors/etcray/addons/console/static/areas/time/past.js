@@ -172,7 +172,8 @@ export async function valueAt(key, revision, signal) {
   const parameters = [{ base64: key }, revision];
   const change = "SELECT op, value, mod_revision, lease::VARCHAR FROM history_of(?) WHERE mod_revision = ?";
   const state = "SELECT 'put', value, mod_revision, lease::VARCHAR FROM kv_at($2) WHERE key = $1";
-  const row = (await sql(change, parameters, { signal })).rows[0] ?? (await sql(state, parameters, { signal })).rows[0];
+  const options = { signal, showsSecrets: true }; // a restore writes this value, and the page masks what it shows
+  const row = (await sql(change, parameters, options)).rows[0] ?? (await sql(state, parameters, options)).rows[0];
   const [op, value, written, lease] = row ?? ["delete"];
   return op === "delete" ? null : { value, revision: written, lease };
 }
@@ -201,7 +202,7 @@ export async function valueAt(key, revision, signal) {
 /** @param {Record<string, any>} filters The arguments of `change_log`. @param {AbortSignal} signal */
 export async function changeLog(filters, signal) {
   const named = Object.keys(filters).map((name) => `"${name}" := $${name}`);
-  const { columns, rows, warning } = await sql(`FROM change_log(${named.join(", ")})`, filters, { signal });
+  const { columns, rows, warning } = await sql(`FROM change_log(${named.join(", ")})`, filters, { signal, showsSecrets: true });
   const entries = rows.map((row) => /** @type {Entry} */ (Object.fromEntries(columns.map(({ name }, at) => [name, row[at]]))));
   return { entries, warning };
 }
@@ -270,7 +271,7 @@ export async function versionsOf(key, until, limit, withStatus, signal) {
   const query = `SELECT mod_revision, version, op = 'put' AND value IS NOT NULL FROM history_of($key)
     WHERE mod_revision BETWEEN $first AND $until AND list_contains($revisions::BIGINT[], mod_revision) ORDER BY mod_revision DESC`;
   const revisions = [...changes.keys()];
-  const { rows } = await sql(query, { key: { base64: key }, first: revisions[0] ?? until, until, revisions }, { signal });
+  const { rows } = await sql(query, { key: { base64: key }, first: revisions[0] ?? until, until, revisions }, { signal, showsSecrets: true });
   return {
     versions: rows.map(([revision, version, hasValue]) => ({ revision, version, hasValue, change: /** @type {Entry} */ (changes.get(revision)) })),
     hidden: Object.fromEntries(hidden.map((one) => [one.category, one.changes])),

@@ -1,4 +1,5 @@
-"""Masks the values of Kubernetes Secrets on screen. The names of their entries stay visible.
+"""Masks the values of Kubernetes Secrets, for SQL and for `etcray log`. The names of their entries stay
+visible. A mask protects against accidents: whoever may read the key can ask for its value.
 
 The console's `shared/masking.js` has the same rules.
 """
@@ -10,7 +11,7 @@ import re
 from typing import Any, Final
 
 from etcray_storage.kubernetes import object_json
-from etcray_storage.kubernetes.digest import LAST_APPLIED
+from etcray_storage.kubernetes.digest import LAST_APPLIED, decode_identity, digest
 from etcray_storage.query.changes.field_changes import Field
 
 MASK: Final = "***"
@@ -18,6 +19,24 @@ BEFORE: Final = f"{MASK} (before)"
 AFTER: Final = f"{MASK} (after)"
 
 _PUBLIC_PATH: Final = re.compile(r"(apiVersion|kind|metadata|type|immutable)($|[.\[])")
+
+
+def is_secret(key: bytes, value: bytes | None) -> bool:
+    """Whether `etcray log` lists this value as a Secret. One that cannot be decoded is known by its key."""
+    if not value or not (b"Secret" in value or b"/secrets/" in key):
+        return False
+    return is_secret_identity(digest(key, value).identity)
+
+
+def is_secret_identity(identity: bytes | None) -> bool:
+    return identity is not None and decode_identity(identity).kind.full_name == "Secret"
+
+
+def masked_object(value: bytes, other: bytes | None, if_changed: str) -> str | None:
+    """A Secret as JSON with masks, or None if it cannot be decoded. Entries that have another value in the
+    `other` version get the mask `if_changed`."""
+    secret = _secret(value)
+    return _masked(secret, _secret(other), if_changed).decode() if secret else None
 
 
 def masked_field(field: Field) -> Field:
