@@ -193,10 +193,10 @@ def test_pages_shrink_when_the_result_is_too_large(served, monkeypatch):
     served.kv.txn().then(*(Put(f"/large/{number}", "v") for number in range(5))).commit()
     sql = served.kv.sql
 
-    def limited(query, parameters, rows_max):
+    def limited(query, parameters, rows_max, **options):
         if rows_max > 10:
             raise SqlError(Code.RESOURCE_EXHAUSTED, "too large", "too_many_rows")
-        return sql(query, parameters, rows_max=rows_max)
+        return sql(query, parameters, rows_max=rows_max, **options)
 
     monkeypatch.setattr(served.kv, "sql", limited)
     assert [one.ends_revision for one in served.kv.changes("/large/", follow=False)] == [*[False] * 4, True]

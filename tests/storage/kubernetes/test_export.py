@@ -27,11 +27,11 @@ def test_an_export_answers_the_manuals_queries_and_has_no_redacted_secret(tmp_pa
         for record in recorded():
             served.kv.put(record.key, record.value) if record.value else served.kv.delete(record.key)
         command = ["history", "export", str(tmp_path / "export"), f"--endpoints={served.gateway.address}"]
-        assert CliRunner().invoke(app, command, catch_exceptions=False).exit_code == 0
+        assert CliRunner().invoke(app, [*command, "--show-secrets"], catch_exceptions=False).exit_code == 0
         with duckdb.connect(tmp_path / "export" / DATABASE, read_only=True) as stock:
             for query in queries:
                 sql = f"SELECT COLUMNS(*)::VARCHAR FROM ({query}) ORDER BY ALL"
-                answer = served.kv.sql(sql).fetchall()
+                answer = served.kv.sql(sql, show_secrets=True).fetchall()
                 assert stock.execute(sql).fetchall() == answer != []
                 assert "not a real one" not in str(answer)
     assert any(b"not a real one" in (record.value or b"") for record in recorded())

@@ -91,7 +91,7 @@ def test_kv_at_equals_the_source(tmp_path):
             catch_up(cluster, source)
             assert len(states) == 100
             for revision, state in states.items():
-                assert copy.sql(STATE, [revision]).fetchall() == state, revision
+                assert copy.sql(STATE, [revision], show_secrets=True).fetchall() == state, revision
             initial, (first, final) = copy.sql("FROM gaps").fetchall()
             assert (initial, final) == ((2, 99), compacted - 1)
             assert first > stopped

@@ -36,12 +36,12 @@ def test_sql_shows_what_kubectl_shows(tmp_path):
         api_server(tmp_path / "kubernetes", cluster.endpoints[0].removeprefix("http://")) as kubectl,
     ):
         records = play(kubectl, client)
-        check_view(client.sql("FROM kubernetes_history").arrow().to_pylist(), records)
+        check_view(client.sql("FROM kubernetes_history", show_secrets=True).arrow().to_pylist(), records)
 
         resources = set(kubectl("api-resources", "--verbs=list", "-o", "name").split()) - OTHER_FORMS
         listed = kubectl("get", ",".join(resources), "-A", "-o", "json", "--show-managed-fields")
         sql = "SELECT mod_revision, value_json FROM history WHERE value[:4] = 'k8s\\x00'::BLOB"
-        decoded = dict(client.sql(sql).fetchall())
+        decoded = dict(client.sql(sql, show_secrets=True).fetchall())
         kinds = []
         for shown in json.loads(listed)["items"]:
             if found := decoded.get(int(shown["metadata"]["resourceVersion"])):
