@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from etcray.cli.cluster import clusters, up
 from etcray.config.option_table import LaunchOptions
+from etcray.errors import NotBackedUpError
 from etcray.health import kinds
 from etcray.runtime import ray_connection, ray_runtime, run_file
 from tests.launching import test_readiness as reports
@@ -34,7 +35,7 @@ def serve(tmp_path, monkeypatch):
     monkeypatch.setattr(ray_runtime, "own_address", lambda: "here")
     handlers = {number: signal.getsignal(number) for number in up.SIGNALS}
 
-    def run(hosts, statuses, end):
+    def run(hosts, statuses, end, refusal=None):
         nodes = [{"NodeID": host, "NodeManagerAddress": host} for host in hosts]
         monkeypatch.setattr(ray_runtime, "living_nodes", lambda: nodes)
         cluster = Mock(_session=SimpleNamespace(address="ray:1", is_own=not hosts))
@@ -51,7 +52,7 @@ def serve(tmp_path, monkeypatch):
             signal.raise_signal(end)
             return SERVING
 
-        cluster.look = look
+        cluster.look, cluster.stop.side_effect = look, refusal
         monkeypatch.setattr(up.Cluster, "launch_with", lambda *_, **__: cluster)
         with pytest.raises(OSError) if end is OSError else nullcontext():  # noqa: PT011
             up._serve(LaunchOptions(), around, resumes=False)
@@ -74,6 +75,12 @@ def test_only_an_interrupt_stops_a_cluster_on_several_machines(serve):
         assert run_file.read(LIVING.name) == LIVING
 
 
+def test_an_interrupt_leaves_a_cluster_running_if_a_stop_would_lose_its_disks(serve):
+    run_file.write(LIVING)
+    cluster = serve(["here", "there"], [SERVING], signal.SIGINT, NotBackedUpError("no backup"))
+    assert (cluster.close.called, run_file.read(LIVING.name)) == (True, LIVING)
+
+
 def test_the_start_is_reported_when_nothing_is_pending_or_after_a_limit(serve, monkeypatch):
     statuses = [STARTING, None, STARTING, SERVING, SERVING]
     assert serve((), statuses, signal.SIGINT).unseen_at_start == 1
@@ -90,7 +97,7 @@ def test_down_stops_a_cluster_that_its_launcher_has_just_left(tmp_path, monkeypa
             monkeypatch.setattr(
                 run_file.RunRecord, "wait_for_launcher", lambda *_: not run_file.remove(LIVING.name)
             )
-        cluster, at = Mock(), Mock(address=None)
+        cluster, at = Mock(_loss_by_stop=str), Mock(address=None)
         at.name, at.connected = LIVING.name, lambda: nullcontext(cluster)
         clusters.down(at)
     assert (launcher.returncode, cluster.stop.called) == (-signal.SIGINT, has_left)

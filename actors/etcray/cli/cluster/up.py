@@ -2,7 +2,7 @@
 
 Ctrl-C stops the cluster cleanly, and `etcray down` sends the same signal. SIGTERM and SIGHUP do so only on a
 Ray of one machine; see `spread`. During start-up, signals take effect at the next step; starting Ray is one
-step.
+step. No signal stops a cluster whose only disks an autoscaler would then remove.
 
 If the raylet or GCS of the cluster's own Ray dies, Ray and the cluster are started again in this process. If
 that keeps happening, the command fails, and leaves recovery to the service manager. After a rolling
@@ -40,7 +40,7 @@ from etcray.cluster import Cluster, with_address_of_job
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import check_options
 from etcray.config.settings import settings_of
-from etcray.errors import ClusterNotFoundError, NotReadyError
+from etcray.errors import ClusterNotFoundError, NotBackedUpError, NotReadyError
 from etcray.launching import launch, ray_client, resuming, supervisors
 from etcray.launching.decisions import Refuse, Start, Wait
 from etcray.launching.nodes.platforms import check_platform
@@ -267,13 +267,14 @@ def _serve(options: LaunchOptions, around: _Surroundings, *, resumes: bool) -> R
 
 def _stop(cluster: Cluster, screen: Screen) -> None:
     """A signal cannot confirm a loss of data, so that is left to `etcray down`."""
-    if loss := cluster._loss_by_stop():
-        screen.step(f"warning: {loss}")
-        _leave(cluster, screen, is_gone=False)
-        return
     screen.step("stopping: members are flushing their data")
-    cluster._stop()
-    screen.step("stopped")
+    try:
+        cluster.stop()
+    except NotBackedUpError:
+        screen.step(f"warning: not stopped: {cluster._loss_by_stop()}")
+        _leave(cluster, screen, is_gone=False)
+    else:
+        screen.step("stopped")
 
 
 def _leave(cluster: Cluster, screen: Screen, *, is_gone: bool) -> None:
