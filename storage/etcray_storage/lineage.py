@@ -15,12 +15,18 @@ import msgspec
 ANCESTORS_MAX: Final = 64
 """The most ancestors in a lineage. Older ones are forgotten, and then count as unrelated clusters."""
 
-REVISIONS_PER_GENERATION: Final = 10**12
-"""A generation's revisions last 115 days at 100,000 writes a second."""
-REVISIONS_PER_MS: Final = 100
-"""This is more than a cluster can issue."""
 EPOCH_MS: Final = 1_798_761_600_000
 """The start of 2027, from which `first_revision` counts time."""
+REVISION_AT_EPOCH: Final = 10**15
+"""This is above the revisions of a cluster that 0.3 has restored, even several hundred times."""
+REVISIONS_PER_MS: Final = 2_000
+"""At this pace, first revisions reach 2**53 in the year 2153."""
+PACE_RATIO: Final = 20
+"""The pace is at least this many times the rate at which a cluster issues revisions."""
+STEP: Final = 10**9
+"""The least bump. It covers a week at 1,500 writes a second."""
+LEAD_MAX: Final = 50 * STEP
+"""The time counts for a restore only while its data is less than this far ahead of the time's revision."""
 
 ALL_REVISIONS: Final = 2**63 - 1
 NO_TIME_MS: Final = 1 << 62
@@ -40,10 +46,15 @@ BEHIND_SOURCE: Final = "this copy may lack recent changes of its source: see `et
 def first_revision(highest: int, now_ms: int) -> int:
     """Where a cluster begins that continues from data whose highest known revision is `highest`.
 
-    A step of at least half a generation passes the revisions that were lost, whatever the clock says. The
-    time passes those of earlier restores of the same data, which may have left no trace."""
-    step = REVISIONS_PER_GENERATION
-    return ((highest + step // 2) // step + 1) * step + max(0, now_ms - EPOCH_MS) * REVISIONS_PER_MS
+    Normally that is the revision of the current time, whatever the data. No cluster keeps up with it, so it
+    is above all that were issued before, also by restores that have left no trace. Nothing accumulates.
+
+    The data may be near that revision or beyond it, soon after another restore or under a wrong clock. A step
+    then passes the revisions that were lost, whatever the clock says. A part of the remaining lead is added,
+    which grows with the time, so that a second restore of the same data still passes the first."""
+    of_time = REVISION_AT_EPOCH + max(0, now_ms - EPOCH_MS) * REVISIONS_PER_MS
+    stepped = (highest // STEP + 2) * STEP
+    return max(of_time, stepped + max(0, of_time + LEAD_MAX - stepped) // PACE_RATIO)
 
 
 class Ancestor(msgspec.Struct, frozen=True, omit_defaults=True):

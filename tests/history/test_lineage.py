@@ -70,7 +70,7 @@ def test_a_feed_resumes_only_at_revisions_that_the_cluster_has_had(seed):
 
 @pytest.mark.parametrize("seed", range(20))
 def test_no_restore_issues_a_revision_again(seed):
-    """Each cluster is lost, and the next begins from any backup of the newest cluster that made one."""
+    """Each cluster is lost, and the next begins from the last backup that any has made."""
     draw, now_ms, revision, backups = random.Random(seed), EPOCH_MS, 1, [1]
     for _ in range(30):
         own = []
@@ -79,9 +79,33 @@ def test_no_restore_issues_a_revision_again(seed):
             now_ms, revision = now_ms + lasted_ms, revision + draw.randrange(100 * lasted_ms)
             own += [revision] * (draw.random() < 0.3)
         backups, issued = own or backups, revision
-        assert first_revision(backups[-1], 0) > backups[-1] + 10**11, "even with a wrong clock"
+        wrong_ms = draw.choice((0, draw.randrange(EPOCH_MS, now_ms)))
+        assert first_revision(backups[-1], wrong_ms) > backups[-1] + 10**9, "even with a wrong clock"
         revision = first_revision(backups[-1], now_ms)
         assert issued < revision < 2**53
+
+
+HOUR_MS = 3_600_000
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restores_by_0_3", [0, 500, 2_000])
+def test_a_century_of_hourly_restores_stays_exact_in_a_float(restores_by_0_3: int) -> None:
+    """Most restores are of the newest backup. Others are of any older one, and know of no later revision."""
+    draw, now_ms, issued = random.Random(restores_by_0_3), EPOCH_MS, 1
+    for _ in range(restores_by_0_3):
+        now_ms += HOUR_MS
+        issued = ((issued + 10**12 // 2) // 10**12 + 1) * 10**12 + (now_ms - EPOCH_MS) * 100
+    backups = [issued]
+    for _ in range(100 * 8766):
+        now_ms += HOUR_MS
+        is_behind_time = restores_by_0_3 <= 500 or issued < first_revision(1, now_ms)
+        older = is_behind_time and draw.random() < 0.1
+        first = first_revision(draw.choice(backups) if older else backups[-1], now_ms)
+        assert issued < first
+        issued = first + int(draw.random() * 100 * HOUR_MS)
+        backups.append(issued - 1_000)
+    assert issued < 2**53
 
 
 @pytest.mark.parametrize(("shared", "bump"), [(5, 0), (8, 0), (5, 90), (8, 90)])

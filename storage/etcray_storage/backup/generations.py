@@ -29,7 +29,7 @@ from etcray_storage.backup.directories import GENERATION, Directory
 from etcray_storage.backup.inventory import Inventory
 from etcray_storage.backup.manifests import Backup, read_backups
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
-from etcray_storage.lineage import REVISIONS_PER_GENERATION
+from etcray_storage.lineage import first_revision
 
 LISTING_SECONDS_MAX: Final = 2.0
 """A writer lists an object store again if its listing is older."""
@@ -109,10 +109,13 @@ class Generations:
 
     @property
     def highest_revision(self) -> int:
-        """The highest revision that any cluster is known to have reached here. Each generation began at least
-        one step above the one before, even if its backups are gone."""
+        """The highest revision that any cluster is known to have reached here. Each later generation began
+        above the one before, even if its backups are gone."""
         revision = max((backup.revision for one in self.all for backup in one.backups), default=0)
-        return max(revision, (self.next_number - 2) * REVISIONS_PER_GENERATION)
+        known = max((one.number for one in self.all if one.backups), default=0)
+        for _ in {one.number for one in self.all if one.number > known}:
+            revision = first_revision(revision, 0)
+        return revision
 
     def has_superseded(self, cluster_id: str, generation: int | None = None) -> bool:
         """`generation` is the one in which that cluster has made backups, if known. It may be gone."""

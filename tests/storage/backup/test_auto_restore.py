@@ -23,7 +23,7 @@ from etcray_storage.backup.writing import Content, Origin
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history import erasing
 from etcray_storage.history.rows import ROWS_SCHEMA
-from etcray_storage.lineage import REVISIONS_PER_GENERATION as STEP
+from etcray_storage.lineage import first_revision
 from tests.history.model import Model, open_store
 from tests.launching.steps import after_silence, with_stored
 from tests.storage.backup.test_backups import back_up, pairs_at, write_backup
@@ -91,9 +91,11 @@ def test_revisions_rise_even_if_no_cluster_lives_to_make_a_backup(tmp_path: Path
     (tmp_path / "b").mkdir()
     created = new_spec(tmp_path)
     auto_restore.create(created)
-    for number in (1, 2):
+    revision = 1
+    for _ in range(2):
+        revision = first_revision(revision, 0)
         with tables_of(restore(tmp_path)) as stored:
-            assert state_of(stored, 0).revision == number * STEP
+            assert state_of(stored, 0).revision == revision
     with pytest.raises(OptionsError, match=r"(?s)is out of date: .* was superseded by.*another --data-dir"):
         after_silence(with_stored(created, tmp_path))
 
@@ -112,7 +114,9 @@ def test_the_first_backup_of_a_restored_cluster_is_complete(model: Model, tmp_pa
     store.close()
     restore(tmp_path)
     with tables_of(restore(tmp_path)) as stored:
-        assert state_of(stored, 0).pairs[2 * STEP] == pairs_at(model, model.revision)
+        assert state_of(stored, 0).pairs[first_revision(first_revision(1, 0), 0)] == pairs_at(
+            model, model.revision
+        )
     assert find(tmp_path / "b", Point(), str).newest.users.revision == 7
     assert restore(tmp_path).history.redact == ("/secret",)
     for words, kept in ((["/other"], ("/other", "/secret")), (["/secret=off"], ())):

@@ -25,7 +25,7 @@ from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.rows import ROWS_SCHEMA, HistoryBatch
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.lineage import REVISIONS_PER_GENERATION, Ancestor, Lineage, first_revision
+from etcray_storage.lineage import Ancestor, Lineage, first_revision
 from tests.history.model import Model
 from tests.storage.backup.locations import AnyLocation
 from tests.storage.backup.test_backups import back_up, pairs_at, restored, write_backup
@@ -123,15 +123,15 @@ def test_a_start_that_did_not_finish_supersedes_nobody(place: Opener, location, 
 
 
 def test_first_revisions_rise_with_each_generation(place: Opener, store, content) -> None:
-    """Also after a restore to an earlier revision."""
-    step, firsts = REVISIONS_PER_GENERATION, []
-    for cluster_id in ("aa", "bb", "cc"):
-        begin_generation(Generations(place()), content(cluster_id, 1_000))
-        firsts.append(first_revision(Generations(place()).highest_revision, 0))
-    assert firsts == [step, 2 * step, 3 * step]
-    store.append(HistoryBatch(55, 7 * step - 1, ROWS_SCHEMA.empty_table(), []))
-    write_backup(place(), content("cc", 2_000))
-    assert first_revision(Generations(place()).highest_revision, 0) == 8 * step
+    """Also if a generation has lost its backups, and whatever the clock says."""
+    first = first_revision(55, 0)
+    store.append(HistoryBatch(55, first, ROWS_SCHEMA.empty_table(), []))
+    begin_generation(Generations(place()), content("aa", 1_000))
+    for cluster_id in ("bb", "cc"):
+        assert Generations(place()).highest_revision == first
+        with Generations(place()).taking_over(cluster_id):
+            first = first_revision(first, 0)
+    assert Generations(place()).highest_revision == first
 
 
 def test_keep_counts_across_generations(place: Opener, location, store, content) -> None:

@@ -27,7 +27,7 @@ from etcray_storage.backup.restoring import restore_history
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import Compaction, Gap
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.lineage import REVISIONS_PER_GENERATION
+from etcray_storage.lineage import REVISION_AT_EPOCH
 from etcray_storage.proto.auth_pb2 import User
 from etcray_storage.protocol.commands import OWN, ReadKind, decode_credentials, read_by
 from tests.cluster.test_launch_checks import make_spec
@@ -167,7 +167,7 @@ def test_each_restore_begins_above_the_original_and_above_the_restores_before_it
     newest, snapshot = BackupMoment(str(tmp_path / "b")), str(tmp_path / "snapshot")
     sources = [newest, snapshot, newest._replace(revision=20), newest]
     firsts = [revision_after(source, tmp_path / str(number)) for number, source in enumerate(sources)]
-    assert REVISIONS_PER_GENERATION <= firsts[0] < firsts[1] < firsts[2] < firsts[3]
+    assert REVISION_AT_EPOCH <= firsts[0] < firsts[1] < firsts[2] < firsts[3]
     assert revision_after(snapshot, tmp_path / "kept", PLAIN) == 1
 
 
