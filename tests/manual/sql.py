@@ -28,7 +28,7 @@ COLUMNS = {
     "version": "Number of writes since the key was created.",
     "lease": "ID of the attached lease, or a deadline (see `expires_at`); 0 for none.",
     "op": "`put` or `delete`.",
-    "committed_at": "Time of the change, by the leader's clock; see `time_source`.",
+    "committed_at": "Time of the change, by the cluster's time; see `time_source`.",
     "time_source": (
         "What `committed_at` means. Normally `commit`. A copy made with `--follow` records when a "
         "change arrived: `observed` means within 5 s of the commit, and `late` means possibly much "
@@ -199,7 +199,7 @@ COLUMNS = {
 
 
 WRONG_CLOCKS = """\
-Suppose that the leader's clock was an hour ahead from 12:00 to 12:10. Times are then unreliable from the last
+Suppose that the cluster's time was an hour ahead from 12:00 to 12:10. Times are then unreliable from the last
 write before 12:00 to the first write after 12:10, and from 13:00 to 13:10.
 
 - `kv_as_of`, `changes` and `revision_at` warn if you give them an unreliable time.
