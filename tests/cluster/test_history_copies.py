@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from etcray_storage.backup.overview import overview_of
 from tests.cluster.host_programs import Observer
 from tests.cluster.hosts import PROGRAMS, Hosts
 from tests.cluster.ray_nodes import FAST_HEALTH_CHECKS
@@ -36,11 +37,13 @@ def hosts(monkeypatch):
     machine.end()
 
 
-def test_sql_and_backups_outlive_the_machine_of_the_history(hosts):
+def test_sql_and_backups_outlive_the_machine_of_the_history(hosts, tmp_path):
     ray = hosts.start_ray(1, 2, 3, 4)
     where = ("--address", ray, "--name", "jobs", "--data-dir", str(hosts.directory / "data"))
-    backups = ("--backup-dir", str(hosts.directory / "backups"), "--backup-every", "10s")
+    backups = ("--backup-dir", str(tmp_path), "--backup-every", "10s")
     placed = ("--members-on", ",".join(map(Hosts.address, (2, 3, 4))), "--replace-after", "5")
+    unshared = hosts.start(1, "etcray", "up", *where, *placed, "--backup-dir", str(hosts.directory / "b"))
+    assert "is not shared" in "".join(unshared.communicate(timeout=120))
     hosts.run(1, "etcray", "up", *where, *backups, *placed, "--auto-tls", "--detach")
     programs = [
         hosts.start(1, "python", *how) for how in (("-c", ANALYST), ("-m", Observer.__module__, "tell"))
@@ -63,7 +66,11 @@ def test_sql_and_backups_outlive_the_machine_of_the_history(hosts):
         }
 
     def backed_up():
-        return [number for number in (2, 3, 4) if any(hosts.disk(number).glob("backups/backup-*.json"))]
+        return overview_of(str(tmp_path))
+
+    def is_written_by(number):
+        beat = backed_up().heartbeat
+        return beat is not None and beat.host == hosts.run(number, "hostname").strip()
 
     def copies_with_the_secret():
         directories = sorted(hosts.directory.glob("host*/data/jobs/history*"))
@@ -76,16 +83,19 @@ def test_sql_and_backups_outlive_the_machine_of_the_history(hosts):
     ask(f"kv.put('/s/a', {secret('old')!r}).revision")
     ask("kv.compact(kv.put('/s/a', 'new').revision)")
     wait_for(
-        lambda: backed_up() and len(copies_with_the_secret()) == 2, "a backup, and the rows in both copies"
+        lambda: is_written_by(2) and len(copies_with_the_secret()) == 2,
+        "a backup, and the rows in both copies",
     )
-    assert backed_up() == [2]
+    addresses = set(map(Hosts.address, (2, 3, 4)))
+    wait_for(lambda: {node.address for node in backed_up().nodes} == addresses, "the record of the nodes")
 
     # 2. Its machine is lost without a word.
     hosts.unplug(2)
     lost_at = time.monotonic()
     assert ask(CONTENT) == [[2, 0]]
     print(f"SQL answered after {time.monotonic() - lost_at:.1f} s")
-    wait_for(lambda: backed_up() == [2, second], "a backup on the standby's machine")
+    last = backed_up().newest.number
+    wait_for(lambda: is_written_by(second) and backed_up().newest.number > last, "the standby's backup")
     print(f"a backup was made after {time.monotonic() - lost_at:.1f} s")
     hosts.kill(2)
     wait_for(lambda: observer.status()["lost_histories"], "Ray to declare the node dead")

@@ -504,7 +504,10 @@ class LaunchOptions:
         unset=False,
     )
     accept_data_loss: bool = option(
-        SWITCH, "Restore an older state if the newest backup or snapshot is damaged.", unset=False
+        SWITCH,
+        "Restore an older state if the newest backup or snapshot is damaged. With --auto-restore, do not "
+        "wait for nodes whose disks may have newer data.",
+        unset=False,
     )
 
     is_command: bool = False

@@ -6,6 +6,8 @@ import os
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -24,8 +26,9 @@ from etcray.history.threads import Threads
 from etcray.protocol.history import RequestsNote
 from etcray.protocol.history_copies import copy_name, copy_number
 from etcray.protocol.spec import ClusterSpec
+from etcray.runtime import state_file
 from etcray.support.event_log import FILE_NAME, WRITE_SECONDS, EventLog, own_output
-from etcray.support.tick_clock import wall_ms
+from etcray_storage.backup.nodes import Node
 from etcray_storage.backup.receipts import Receipt, Receipts
 from etcray_storage.backup.writing import Origin
 from etcray_storage.errors import DataDirectoryError, OperatingError
@@ -51,6 +54,20 @@ def receipts_of(cluster: ClusterSpec, store: HistoryStore) -> Receipts:
     return receipts
 
 
+def nodes_of(cluster: ClusterSpec, directory: Path) -> tuple[Node, ...]:
+    """The machines of the members. The state file has the moves since this actor was given its spec."""
+    with suppress(DataDirectoryError, OSError):
+        stored = state_file.load(directory, cluster.name)
+        if (
+            stored is not None
+            and stored.cluster_id == cluster.cluster_id
+            and stored.version > cluster.version
+        ):
+            cluster = stored
+    pins = filter(None, (member.pin for member in cluster.members))
+    return tuple(sorted({Node(pin.hostname, pin.address, pin.node_name) for pin in pins}))
+
+
 class Opened:
     """The parts of an open copy. It makes no scheduled backups until `backups.set_plan`."""
 
@@ -70,7 +87,7 @@ class Opened:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise DataDirectoryError(f"cannot create {directory}: {error.strerror}") from error
-        self.store = HistoryStore.open(directory, f"{cluster.cluster_id:x}", Retention(), wall_ms)
+        self.store = HistoryStore.open(directory, f"{cluster.cluster_id:x}", Retention(), self._time_ms)
         self.store.ancestors = cluster.ancestors
         self.requests: RequestLog | None = None
         self.keeps_requests = spec.audit_bytes is not None
@@ -96,13 +113,19 @@ class Opened:
         )
         self.copying.note = self.syncing.note = self.log.note
         named = Origin(cluster.name, f"{cluster.cluster_id:x}")
-        self.backups = Backups(named, self.store, self.fetcher, reads, role, receipts, threads, control)
+        nodes = partial(nodes_of, cluster, directory.parent)
+        self.backups = Backups(
+            named, self.store, self.fetcher, reads, role, receipts, threads, control, nodes
+        )
         self._backup_logged = self.backups.status
         self._attempts_logged = 0
         self._well_at = time.monotonic()
         self.is_in_trouble = False
         self._damage_count = 0
         """The damage reports that were already logged."""
+
+    def _time_ms(self) -> int:
+        return self.fetcher.time_ms()
 
     def start(self) -> None:
         threads = self.threads

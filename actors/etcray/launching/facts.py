@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from etcray.config.option_table import LaunchOptions
-from etcray.protocol.spec import ClusterSpec
+from etcray.protocol.spec import ClusterSpec, NodePin
 from etcray.runtime import identity
 from etcray.runtime.run_file import RunRecord
 from etcray_storage.recency import Recency
@@ -67,6 +67,18 @@ class Disks(NamedTuple):
     one on another machine, which may."""
 
 
+class Search(NamedTuple):
+    """Where the disks were searched."""
+
+    nodes: tuple[NodePin, ...] = ()
+    is_joined: bool = False
+    """More nodes may join this Ray."""
+    for_members: int = 0
+    """How many of the nodes may run members."""
+    waited_seconds: float = 0.0
+    """How long this start has waited for nodes with late disks."""
+
+
 class Facts(NamedTuple):
     """All that a start knows when it decides."""
 
@@ -94,6 +106,7 @@ class Facts(NamedTuple):
     """Whether the decision is for `etcray recover`. `disks.recency` is then that of the surviving member."""
     is_reconfiguration: bool = False
     """Whether the decision is only about a new backup location of `new`, which already runs."""
+    search: Search = Search()
 
 
 class Action(Enum):

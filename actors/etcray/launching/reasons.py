@@ -147,8 +147,15 @@ class BackupsWithoutData(Struct, frozen=True):
     backups: Overview
 
 
+class DisksNotSearched(Struct, frozen=True):
+    nodes: tuple[str, ...]
+    backups: Overview
+    is_joined: bool
+
+
 WrongBackups = (
     Outdated
+    | DisksNotSearched
     | RevivesAccess
     | CopiedData
     | UnreadableSource
@@ -183,7 +190,12 @@ class OwnerMayRun(Struct, frozen=True):
     seconds: float
 
 
-Delay = Stopping | MissingNodes | OwnerMayRun
+class LateDisks(Struct, frozen=True):
+    nodes: tuple[str, ...]
+    seconds_left: float
+
+
+Delay = Stopping | MissingNodes | OwnerMayRun | LateDisks
 
 
 # --- why a start goes ahead -------------------------------------------------------------------
@@ -316,8 +328,13 @@ class OverridesOwner(Struct, frozen=True):
     backups: Overview
 
 
+class RestoringWithoutNodes(Struct, frozen=True):
+    nodes: tuple[str, ...]
+
+
 BackupNote = (
     NotCompared
+    | RestoringWithoutNodes
     | RecoveringOutdated
     | LeavingBackups
     | DroppedProtections

@@ -7,8 +7,9 @@ Guarantees
 - A backup is atomic: its manifest is written last. An interrupted backup is discarded, and the
   next one removes its files.
 - Checksums are verified before a part is restored. A new backup verifies the checksums or the sizes of the
-  parts that it reuses. Damage is always reported. A restore that would lose newer data because of it needs
-  the user's consent. A store that cannot be reached is an error, never empty or damaged.
+  parts that it reuses, and a schedule verifies each checksum once a week. Damage is always reported. A
+  restore that would lose newer data because of it needs the user's consent.
+- A store that cannot be reached is an error, never empty or damaged.
 - A backup counts only once the code that chooses one for a restore has found it, with all its parts.
 - Retention never removes revisions that the running cluster lacks.
 - A location that has lost what the cluster wrote is reported, and is not taken for a new one.
@@ -23,6 +24,7 @@ Layout
     parts/00000012-0-140000.parquet    the current values of redacted keys, which the history does not have
     etcray-files.json                  the files that etcray may remove; not needed for a restore
     etcray-heartbeat.json              rewritten every few seconds while the location's cluster runs
+    etcray-nodes.json                  the Ray nodes that have that cluster's data
     generation-00000002-CLUSTERID/     the same files, of a cluster that took over the location
 
 Backups share parts. Sealed parts of the history are copied unchanged, once, and its tail becomes one more
@@ -36,6 +38,8 @@ Modules
     receipts      remembers what each location had
     generations   decides which cluster owns a location
     heartbeat     shows that this cluster still runs
+    nodes         records where its data is
+    verifying     finds damage in the parts that backups reuse
     overview      summarizes a location for a start
     manifests     reads and verifies backups; `inventory` records which files etcray wrote
     directories   hides the difference between a file system and an object store

@@ -34,7 +34,8 @@ class Heartbeat(msgspec.Struct, frozen=True):
 
 
 def read_heartbeat(directory: Directory) -> Heartbeat | None:
-    """None if there is none, or only part of an upload. Raises DataDirectoryError."""
+    """None if there is none, or if it is unreadable, as in the middle of an upload to Azure. So None does
+    not show that its writer is dead: see `Overview.unreadable_heartbeat`. Raises DataDirectoryError."""
     if HEARTBEAT not in directory.entries():  # some stores answer 403 for a missing key
         return None
     try:

@@ -71,27 +71,25 @@ class Location:
     def survey(self, *, accepts_loss: bool = False) -> Generations:
         """Raises SupersededError, or LostError unless `accepts_loss`."""
         receipt = self._receipt
-        is_from_here = receipt is not None and receipt.host in ("", self._host)
-        if accepts_loss or not is_from_here:
+        if accepts_loss or receipt is None:
             self.root.create()
         elif not self.root.exists():
-            raise LostError(self._lost("does not exist any more"))
+            raise LostError(self._lost_of(receipt, "does not exist any more"))
         generations = Generations(self.root)
         generations.check_not_superseded(self._cluster_id, receipt.generation if receipt else None)
         self.persistent_warning = receipt.warning if receipt else ""
         if receipt is None or self._recognizes(generations, receipt):
             return generations
-        loss = self._lost("has none of the backups that this cluster made there")
-        if accepts_loss:
-            self.warnings.append(loss)
-        elif is_from_here:
+        loss = self._lost_of(receipt, "has none of the backups that this cluster made there")
+        if not accepts_loss:
             raise LostError(loss)
-        else:  # the path may be meant to be on each machine's own disk, so the backups go on
-            self.persistent_warning = (
-                f"{loss} from {receipt.host}. Use shared storage, or accept backups on several machines with "
-                f"`etcray backup --take-over`. {TAKE_OVER_EFFECT}"
-            )
+        self.warnings.append(loss)
         return generations
+
+    def _lost_of(self, receipt: Receipt, how: str) -> str:
+        if receipt.host in ("", self._host):
+            return self._lost(how)
+        return self._lost(f"is not shared with {receipt.host}, where this cluster made its backups")
 
     def _lost(self, how: str) -> str:
         return f"{self.root}{f' on {self._host}' if self._host else ''} {how}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import cached_property
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -192,10 +192,17 @@ class Checker:
     """Verifies the checksums of parts, reading each part once. Raises ObjectStoreError, because a store that
     cannot be reached is not damaged."""
 
-    def __init__(self, directory: Directory | Path, *, keeps_downloads: bool = False) -> None:
+    def __init__(
+        self,
+        directory: Directory | Path,
+        *,
+        keeps_downloads: bool = False,
+        damage: Mapping[Part, str] | None = None,
+    ) -> None:
+        """`damage` is what is already known."""
         self.directory: Final = as_directory(directory)
         self._keeps_downloads = keeps_downloads
-        self._known: dict[Part, str] = {}
+        self._known = dict(damage or {})
 
     def why_damaged(self, backup: Backup) -> str:
         """The result is empty if the backup is intact."""

@@ -10,8 +10,11 @@ from etcray_storage.backup.directories import open_directory
 from etcray_storage.backup.generations import Generations, SupersededError
 from etcray_storage.backup.heartbeat import Heartbeat, read_heartbeat
 from etcray_storage.backup.manifests import Backup, newest_part_number
+from etcray_storage.backup.nodes import Node, read_nodes
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.files import urls
+from etcray_storage.files.object_store import Entry
+from etcray_storage.history.manifest import HEARTBEAT
 
 RECENT_MS: Final = 600_000
 """A heartbeat that is older than this by the reader's clock is not watched. It allows for clock skew."""
@@ -31,6 +34,10 @@ class Overview(NamedTuple):
     """That cluster's heartbeat."""
     superseded: str = ""
     """Says which cluster has taken the location over from the one that asked, if any."""
+    unreadable_heartbeat: Entry | None = None
+    """The size and the time of a heartbeat's file that cannot be read. It may be being rewritten."""
+    nodes: tuple[Node, ...] = ()
+    """The Ray nodes that had the owner's data; empty for a Ray of its own, and for earlier releases."""
 
     @property
     def written_ms(self) -> int:
@@ -44,7 +51,7 @@ class Overview(NamedTuple):
         return beat is not None and beat.is_last and beat.time_ms == self.written_ms
 
     def is_recent(self, now_ms: int) -> bool:
-        return now_ms < self.written_ms + RECENT_MS
+        return self.unreadable_heartbeat is not None or now_ms < self.written_ms + RECENT_MS
 
     @property
     def owner(self) -> str:
@@ -60,11 +67,14 @@ class Overview(NamedTuple):
 def overview_from(generations: Generations, name: str) -> Overview:
     """Unlike `overview_of`, this raises DataDirectoryError."""
     current, beat = generations.current, read_heartbeat(generations.root)
+    listed = generations.root.entries().get(HEARTBEAT)
     return Overview(
         name,
         has_manifests=current.has_manifests,
         newest=current.backups[-1] if current.backups else None,
         heartbeat=beat if beat is not None and beat.cluster_id in current.cluster_ids else None,
+        unreadable_heartbeat=listed if beat is None else None,
+        nodes=read_nodes(generations.root, current.cluster_ids),
     )
 
 

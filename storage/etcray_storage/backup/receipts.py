@@ -34,7 +34,8 @@ class Receipt(msgspec.Struct, frozen=True, kw_only=True):
     host: str = ""
     """The machine that found it; empty if all machines must see the same location."""
     warning: str = ""
-    """A loss that is reported until an operator takes the location over."""
+    """The warning of an earlier release that other machines have backups too. It is reported until an
+    operator takes the location over."""
 
     @property
     def position(self) -> tuple[int, int]:

@@ -45,15 +45,20 @@ def test_a_requested_backup_outside_the_schedule_only_warns(store, tmp_path: Pat
     assert back_up(store, tmp_path / "b").warnings == []
 
 
-def test_after_a_failover_to_a_machine_with_its_own_disk_backups_go_on_with_a_warning(
-    store, tmp_path
+@pytest.mark.parametrize("has_directory", [True, False])
+def test_after_a_failover_nothing_is_written_to_a_directory_that_is_not_shared(
+    store, tmp_path: Path, has_directory: bool
 ) -> None:
-    Receipts(store.directory).adopt([Receipt(location=str(tmp_path / "b"), number=7, host="the-other")])
-    for _ in range(2):
-        location = back_up(store, tmp_path / "b")
-        assert "made there from the-other. Use shared storage" in location.persistent_warning
+    directory = tmp_path / "b"
+    Receipts(store.directory).adopt([Receipt(location=str(directory), number=7, host="the-other")])
+    if has_directory:
+        directory.mkdir()
+    with pytest.raises(LostError, match="is not shared with the-other"):
+        back_up(store, directory)
+    assert (directory.exists(), list(directory.glob("*"))) == (has_directory, [])
+    location = Location(Directory(directory), str(directory), CLUSTER.id, Receipts(store.directory))
     location.take_over(Content(CLUSTER, store.snapshot(), 2))
-    assert back_up(store, tmp_path / "b").persistent_warning == ""
+    assert back_up(store, directory).warnings == []
 
 
 def test_only_later_receipts_are_adopted_and_only_so_many(tmp_path: Path) -> None:

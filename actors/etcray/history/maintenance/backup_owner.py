@@ -40,12 +40,17 @@ def refuse_if_owner_runs(location: str, cluster_id: str, is_own: Callable[[Heart
     first = of_others(_read(location))
     if first.has_stopped or not first.is_recent(wall_ms()):
         return
-    for _ in range(LOOKS_MAX):
+    unreadable = {first.unreadable_heartbeat}
+    for look in range(1, LOOKS_MAX + 1):
         sleep(WATCH_SECONDS)
         later = of_others(whole := _read(location))
         if later.has_stopped:
             return
-        if later.heartbeat not in (None, first.heartbeat) or later.newest not in (None, first.newest):
+        # One unreadable heartbeat may be this history's own, so they count only if none was readable.
+        unreadable.add(later.unreadable_heartbeat)
+        is_rewritten = look == LOOKS_MAX and None not in unreadable and len(unreadable) > 1
+        has_new_beat = later.heartbeat not in (None, first.heartbeat)
+        if is_rewritten or has_new_beat or later.newest not in (None, first.newest):
             raise DataDirectoryInUseError(
                 f"nothing was changed: {whole.owner} still runs and writes to {whole.name}, and --take-over "
                 "would make it refuse writes. Back up to another directory. If this cluster replaces that "

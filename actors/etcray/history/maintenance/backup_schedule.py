@@ -10,7 +10,7 @@ import math
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final, Protocol
 
 from etcray.protocol.history import BackupStatus
@@ -19,6 +19,7 @@ from etcray.support.tick_clock import wall_ms
 from etcray_storage.backup.generations import Generations, SupersededError
 from etcray_storage.backup.location import TAKE_OVER_EFFECT, Location, LostError, NotFoundError
 from etcray_storage.backup.manifests import Backup, Checker, SizeChecker, incomplete_backups
+from etcray_storage.backup.verifying import Verifier
 from etcray_storage.backup.writing import Content
 from etcray_storage.errors import DataDirectoryError
 
@@ -31,6 +32,8 @@ IDLE_LISTING_SECONDS: Final = 10.0
 """How often an idle cluster with continuous backups lists its location."""
 LISTING_SECONDS: Final = 60.0
 """How often a cluster lists its location between scheduled backups."""
+VERIFYING_SHARE: Final = 0.25
+"""The share of the time between two steps that verifying parts may take."""
 WARNINGS_MAX: Final = 5
 """The status has this many of the newest warnings."""
 
@@ -75,6 +78,7 @@ class Schedule:
         self._shown: Backup | None = None
         """The backup that `status` is about."""
         self._is_idle = False
+        self._verifier = Verifier()
 
     @cached_property
     def _location(self) -> Location:
@@ -100,6 +104,8 @@ class Schedule:
         self._is_idle, self._listed_at, self._listed_ms = False, time.monotonic(), wall_ms()
         location, is_continuous = self._location, self.plan.is_continuous
         receipt, generations = self._receipt(), location.survey()
+        if not is_last:
+            self._verify(generations)
         if not is_continuous and location.is_compared(generations) and self._may_wait(generations):
             return
         with self._source.content(is_continuous=is_continuous) as content:
@@ -139,6 +145,14 @@ class Schedule:
         with suppress(DataDirectoryError):
             self._location.warnings, self._location.retention_warnings = [], []
 
+    def _verify(self, generations: Generations) -> None:
+        """Verify some parts. A damaged one makes this step write a backup."""
+        current = generations.current
+        if current.backups:
+            interval = CONTINUOUS_SECONDS if self.plan.is_continuous else LISTING_SECONDS
+            seconds = VERIFYING_SHARE * min(interval, self.plan.every_seconds)
+            self._verifier.step(current.directory, current.backups, self._listed_ms, seconds)
+
     def _is_still_idle(self) -> bool:
         """Whether the cluster is still idle. If so, this step needs no listing and reports nothing new."""
         if not self._is_idle or self._found is None:
@@ -158,10 +172,9 @@ class Schedule:
         self._show(generations, None)
         return True
 
-    @staticmethod
-    def _is_usable(found: Backup | None) -> bool:
+    def _is_usable(self, found: Backup | None) -> bool:
         """A backup from the future was made under a wrong clock, and lacks writes from before its time."""
-        return found is not None and found.time_ms <= wall_ms()
+        return found is not None and found.time_ms <= wall_ms() and not self._verifier.has_condemned(found)
 
     def _is_due(self, generations: Generations) -> bool:
         every = self.plan.every_seconds
@@ -193,7 +206,7 @@ class Schedule:
         written = location.add(
             generations,
             content,
-            new_checker=SizeChecker if compares_sizes else Checker,
+            new_checker=partial(SizeChecker if compares_sizes else Checker, damage=self._verifier.damage),
             is_continuous=not is_counted,
             may_succeed=True,
         )
@@ -212,7 +225,7 @@ class Schedule:
         """Report the backup that was found. Without `is_recovered`, the last attempt's problem stays."""
         location, before, found = self._location, self.status, self._found
         location.warnings[:] = list(dict.fromkeys(location.warnings))[-WARNINGS_MAX:]
-        earlier = *location.warnings, *location.retention_warnings
+        earlier = *location.warnings, *location.retention_warnings, self._verifier.problem
         incomplete = _incomplete(generations)
         warning = "; ".join(filter(None, [location.persistent_warning, incomplete, *earlier]))
         problem = "" if is_recovered else before.problem

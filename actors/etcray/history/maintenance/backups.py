@@ -6,6 +6,7 @@ and does not affect the history."""
 
 from __future__ import annotations
 
+import math
 import os
 import secrets
 import shutil
@@ -39,6 +40,7 @@ from etcray_storage.backup.generations import Generations, SupersededError
 from etcray_storage.backup.heartbeat import HEARTBEAT_SECONDS, Heartbeat, read_heartbeat, write_heartbeat
 from etcray_storage.backup.location import TAKE_OVER_EFFECT, Location, LostError
 from etcray_storage.backup.manifests import Checker, Lease
+from etcray_storage.backup.nodes import Node, Nodes, record_nodes
 from etcray_storage.backup.receipts import Receipts, key_of
 from etcray_storage.backup.writing import Content, Origin, Written
 from etcray_storage.errors import (
@@ -50,6 +52,7 @@ from etcray_storage.errors import (
     StorageFullError,
 )
 from etcray_storage.files import urls
+from etcray_storage.history.manifest import HEARTBEAT
 from etcray_storage.history.store import HistoryStore, Snapshot
 from etcray_storage.machine.alarms import SUPERSEDED
 from etcray_storage.protocol.control import Control
@@ -65,6 +68,10 @@ LAST_BACKUP_SECONDS: Final = 12.0
 
 LAST_HEARTBEAT_SECONDS: Final = 1.5
 """How long it then waits for the last heartbeat, which only saves the next restore a wait."""
+NODES_SECONDS: Final = 60.0
+"""How often the location's record of the members' machines is compared with the membership."""
+REWRITE_SECONDS: Final = 1.0
+"""The pause before an unreadable heartbeat is read again, which happens `ATTEMPTS` times."""
 
 _STAGING: Final = "backup-staging-"
 
@@ -91,7 +98,11 @@ class Backups:
         receipts: Receipts,
         threads: Threads,
         control: ControlCache | None = None,
+        nodes: Callable[[], tuple[Node, ...]] = tuple,
     ) -> None:
+        """`nodes` returns the machines that have the members' data now."""
+        self._nodes = nodes
+        self._nodes_due_at = -math.inf
         self._control = control
         self._cluster = cluster
         self._store = store
@@ -175,7 +186,11 @@ class Backups:
                         plan.directory,
                         open_directory(plan.directory, self._heartbeat_staging),
                     )
+                    self._nodes_due_at = -math.inf
                 write_heartbeat(self._heartbeat_to[1], heartbeat)
+                if time.monotonic() >= self._nodes_due_at:
+                    record_nodes(self._heartbeat_to[1], Nodes(self._cluster.id, self._nodes()))
+                    self._nodes_due_at = time.monotonic() + NODES_SECONDS
             except OperatingError as error:
                 problem = f"the heartbeat fails, so a restore may take this cluster for dead: {error}"
             finally:
@@ -289,6 +304,10 @@ class Backups:
 
     def _refuse_if_copied(self, location: Location) -> None:
         beat, directory = read_heartbeat(location.root), self._store.directory.parent
+        for _ in range(ATTEMPTS):
+            if beat is None and HEARTBEAT in location.root.entries():
+                time.sleep(REWRITE_SECONDS)
+                beat = read_heartbeat(location.root)
         if beat is None or beat.cluster_id != self._cluster.id or not beat.directory:
             return
         if is_copy_of(directory, Path(beat.directory), int(beat.cluster_id, 16)):

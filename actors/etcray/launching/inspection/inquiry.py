@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
+import os
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
-from typing import Final
+from typing import Any, Final
 
 from etcray.config.options import applied
 from etcray.errors import NotReadyError, RayError
 from etcray.launching import reasons
 from etcray.launching.decisions import Decision, Wait
-from etcray.launching.facts import Facts
+from etcray.launching.facts import Facts, Search
 from etcray.launching.finding import find_supervisor
 from etcray.launching.inspection import gathering
 from etcray.launching.nodes import awaiting_nodes, environments
 from etcray.launching.rules import deciding, wording
-from etcray.protocol.spec import Placement, member_actor_name
+from etcray.protocol.spec import NodePin, Placement, member_actor_name
 from etcray.runtime import inventory, ray_connection, ray_runtime
 from etcray.runtime.ray_connection import RaySession
+from etcray.supervisor.placement.matching import pins_of, suited
 
 STOPS_MAX: Final = 2
 """How often one start finishes stopping a cluster of its name."""
@@ -76,15 +79,22 @@ class Inquiry:
             if self.facts.running.outside_has_quorum or self.facts.missing_nodes:
                 return
             self._reach_nodes()
-        machines = inventory.machines(gathering.nodes_of(self.session))
-        facts = gathering.with_disks(self.facts, machines)
-        is_joined = self.session is not None and not self.session.is_own
-        if is_joined and facts.disks.stored is None:  # a node that was left out may have the cluster
+        nodes = gathering.nodes_of(self.session)
+        facts = gathering.with_disks(self.facts, inventory.machines(nodes))
+        if nodes and facts.disks.stored is None:  # a node that was left out may have the cluster
             awaiting_nodes.await_silent(self._report)
-            if (present := inventory.machines(gathering.nodes_of(self.session))) != machines:
-                machines, facts = present, gathering.with_disks(self.facts, present)
-        facts = gathering.with_backups(facts)
-        self.facts = gathering.with_recency(facts, machines)
+            if pins_of(present := gathering.nodes_of(self.session)) != pins_of(nodes):
+                nodes, facts = present, gathering.with_disks(self.facts, inventory.machines(present))
+        facts = gathering.with_backups(facts._replace(search=self._search_of(nodes)))
+        self.facts = gathering.with_recency(facts, inventory.machines(nodes))
+
+    def _search_of(self, nodes: list[dict[str, Any]]) -> Search:
+        if not nodes:
+            return Search((NodePin(hostname=os.uname().nodename, address=""),))
+        for_members = len(set(pins_of(suited(nodes, self._placement.members_on))))
+        return Search(
+            tuple(dict.fromkeys(pins_of(nodes))), True, for_members, self.facts.search.waited_seconds
+        )
 
     def decide(self) -> Decision:
         """Decide, and wait as long as the decision says so. Each kind of wait has its own limit.
@@ -102,6 +112,8 @@ class Inquiry:
                 case reasons.MissingNodes():
                     self._await_nodes()
                     self.gather()
+                case reasons.LateDisks():
+                    self._await_disks(decision.reason)
         return decision
 
     # --- gathering in a joined Ray ------------------------------------------------------------
@@ -144,6 +156,19 @@ class Inquiry:
         if not self.facts.watched_seconds:
             self._report(doing)
         self.facts = gathering.after_watching(self.facts, doing)
+
+    def _await_disks(self, reason: reasons.LateDisks) -> None:
+        """Pause, and gather again if the nodes have changed, or the wait is over."""
+        self._report(wording.of_delay(reason))
+        time.sleep(awaiting_nodes.REPORT_SECONDS)
+        search, backups = self.facts.search, self.facts.backups
+        search = search._replace(waited_seconds=search.waited_seconds + awaiting_nodes.REPORT_SECONDS)
+        self.facts = self.facts._replace(search=search)
+        is_over = reason.seconds_left <= awaiting_nodes.REPORT_SECONDS
+        if is_over or set(pins_of(gathering.nodes_of(self.session))) != set(search.nodes):
+            self.gather()
+            if self.facts.disks.stored is None and self.facts.backups != backups:
+                self.facts = self.facts._replace(has_seen_life=True)
 
     def _finish_stopping(self, reason: reasons.Stopping) -> None:
         """The process that began the stop may have been killed, so waiting alone might never end."""

@@ -23,10 +23,12 @@ from etcray.launching.decisions import Refuse, Start
 from etcray.launching.facts import Action, Facts
 from etcray.launching.inspection.gathering import location_of
 from etcray.launching.preparation import restoring
+from etcray.launching.preparation.shared_directory import check_shared
 from etcray.protocol.spec import ClusterSpec, GatewaySpec, gateway_actor_name
 from etcray.protocol.tuning import WRITTEN_WARNING, Durability
-from etcray.runtime import ray_runtime
+from etcray.runtime import inventory, ray_runtime
 from etcray.supervisor.placement.matching import pin_of, place_members, suited
+from etcray.support.job_paths import is_object_url
 from etcray.support.shell import shell_word
 from etcray_storage.errors import DataDirectoryError
 
@@ -39,6 +41,7 @@ def completed(
     """`nodes` are those of a joined Ray, this one first. The caller removes `downloads` afterwards."""
     try:
         start = _placed(facts, start, nodes)
+        _check_backup_directory(facts, start, nodes)
         if start.action is Action.RESTORE:
             source = restore_source(start.options)
             if source is None:
@@ -79,6 +82,18 @@ def _placed(facts: Facts, start: Start, nodes: list[dict[str, Any]]) -> Start:
     )
     spec = for_launch(facts.disks.stored, spec, options)
     return start._replace(spec=spec).noting(*map(reasons.SettingLine, warnings))
+
+
+def _check_backup_directory(facts: Facts, start: Start, nodes: list[dict[str, Any]]) -> None:
+    """A location that is already in use stops no start, because its share may only be down."""
+    location, stored = location_of(start.spec), facts.disks.stored
+    is_used = (stored and location_of(stored) == location) or (facts.backups and facts.backups.has_manifests)
+    if location and not is_object_url(location) and not is_used and not facts.is_dry_run:
+        pins = {member.pin for member in start.spec.members}
+        homes = {one["NodeID"] for one in nodes if pin_of(one) in pins}
+        if nodes and nodes[0]["NodeID"] in homes:
+            homes.add(inventory.HERE)
+        check_shared(location, {id: name for id, name in inventory.machines(nodes).items() if id in homes})
 
 
 def _check_first_is_here(spec: ClusterSpec, options: LaunchOptions, here: dict[str, Any]) -> None:

@@ -5,6 +5,7 @@
   that, and then it says so.
 - No start stops or supersedes a cluster that shows signs of life, unless an option asks for that.
 - No start creates an empty cluster beside backups of its name.
+- No automatic restore comes before the disks that may have newer data (see `late_disks`).
 - No refusal advises deleting the newest data, and following its advice works.
 - A program that launches a cluster can be killed at any moment and run again.
 """
@@ -25,6 +26,7 @@ from etcray.errors import OptionsError
 from etcray.launching import reasons
 from etcray.launching.decisions import Decision, Refuse, Start, Wait
 from etcray.launching.facts import Action, Facts
+from etcray.launching.rules.late_disks import unless_disks_are_late
 from etcray.protocol.logged_settings import is_complete, shown_in
 from etcray.protocol.spec import ClusterSpec, HistorySpec, Settings, cluster_directory
 from etcray.runtime import identity
@@ -64,7 +66,10 @@ def _decide_start(facts: Facts) -> Decision:
     decision = _without_data(facts) if disks.stored is None else _with_data(facts, disks.stored)
     if isinstance(decision, Refuse):
         return decision
-    return _beside_owner(facts, decision)
+    held = _beside_owner(facts, decision)
+    if isinstance(held, Start) and isinstance(held.reason, reasons.OnlyBackups):
+        return unless_disks_are_late(facts, held, held.reason.backups)
+    return held
 
 
 def applicable(facts: Facts) -> LaunchOptions:
@@ -337,7 +342,8 @@ def _unless_copied(facts: Facts, start: Start, backups: Overview) -> Decision:
     decision: Decision = start
     beat, original = backups.heartbeat, facts.disks.original
     is_from_other_disks = beat is not None and beat.time_ms > facts.disks.heartbeat_ms
-    if is_from_other_disks and not facts.running.outside:
+    may_be_other = backups.unreadable_heartbeat is not None or facts.has_seen_life
+    if (is_from_other_disks or may_be_other) and not facts.running.outside:
         decision = _unless_owner_runs(facts, start, backups)
     if isinstance(decision, Start) and original is not None and not facts.options.take_over:
         return Refuse(reasons.CopiedData(facts.directory, original, backups, facts.is_reconfiguration))

@@ -170,6 +170,13 @@ def _wrong_backups(reason: reasons.WrongBackups) -> Exception:
             )
         case reasons.CopiedData():
             return OptionsError(_copied(reason))
+        case reasons.DisksNotSearched(nodes, backups, is_joined):
+            advice = "Start Ray there" if is_joined else "Join their Ray with --address"
+            return NotReadyError(
+                f"refusing to restore {_end_of(backups) if backups.newest else 'a backup'}: the disks of "
+                f"{', '.join(nodes)} were not searched, and may have newer data. {advice}. If those disks "
+                "are lost, add --accept-data-loss"
+            )
         case reasons.UnreadableSource(source):
             return DataDirectoryError(f"--from-backup: {source.problem}")
         case reasons.UnreadableBackups(name, backups):
@@ -221,6 +228,11 @@ def of_delay(reason: reasons.Delay) -> str:
             return f"waiting until {name!r} has stopped"
         case reasons.MissingNodes(count):
             return f"waiting for {count} more of the Ray nodes for members"
+        case reasons.LateDisks(nodes, seconds_left):
+            return (
+                f"waiting up to {seconds_left:.0f} s for nodes whose disks may be newer than the backup: "
+                f"{', '.join(nodes)}. If those disks are lost, --accept-data-loss restores at once"
+            )
         case reasons.OwnerMayRun(backups, seconds):
             return f"watching {backups.name} for {seconds:.0f} s, to see if {backups.owner} still runs"
     assert_never(reason)
@@ -280,6 +292,8 @@ def _backup_note(note: reasons.BackupNote) -> str:
         case reasons.NotCompared(problem):
             why = problem or "too few members were read"
             return f"warning: cannot check that the backups are not ahead of this data: {why}"
+        case reasons.RestoringWithoutNodes(nodes):
+            return f"warning: restoring without the disks of {', '.join(nodes)}, which may have newer data"
         case reasons.RecoveringOutdated(lag):
             return f"warning: {_outdated_survivor(lag)}"
         case reasons.LeavingBackups(lag):

@@ -42,6 +42,7 @@ from etcray_storage.backup.choosing import Found, find
 from etcray_storage.backup.directories import Directory, open_directory
 from etcray_storage.backup.generations import Generation, Generations
 from etcray_storage.backup.manifests import SizeChecker
+from etcray_storage.backup.overview import overview_of
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.retention import Retention
@@ -522,6 +523,7 @@ def run_seed(seed: int) -> Scenario:
             # These clusters send no heartbeats, so a take-over must be safe even if it misses a rival.
             mock.patch.object(backups_module, "refuse_if_owner_runs"),
             mock.patch.object(os, "fsync", int),
+            mock.patch.object(gathering, "_overview_of", overview_of),  # a crash must reach this thread
             scenario.store.installed(),
         ):
             patches.enter_context(patch)
