@@ -8,7 +8,7 @@ Any client can write any bytes, so decoding never raises, and its depth is limit
 lacks appears under its number. In an object of an unknown kind, only `metadata` has field names.
 
 `kinds` knows the names of kinds, `managers` infers who made a change, and `digest` summarizes a value for
-searches.
+searches. `masking` says what a Secret is, and hides its values.
 """
 
 from etcray_storage.kubernetes.decoding import MAGIC, identity_json, object_json

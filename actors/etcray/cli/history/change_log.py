@@ -22,8 +22,7 @@ from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
 from etcray_storage.lineage import ALL_REVISIONS, Lineage
 from etcray_storage.protocol.limits import MIB
-from etcray_storage.query.changes.field_changes import Field
-from etcray_storage.query.changes.masking import masked_field
+from etcray_storage.query.changes.field_changes import Field, masked_field
 from etcray_storage.query.views.change_log import CATEGORIES
 
 TIMELINE_BYTES_MAX: Final = 256 * MIB

@@ -22,10 +22,10 @@ from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
 from etcray_storage.kubernetes import MAGIC, object_json
+from etcray_storage.kubernetes.masking import masked_pair
 from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.own_keys import OWN_PREFIX, hides_own_keys
 from etcray_storage.query.changes.field_changes import Field, compare
-from etcray_storage.query.changes.masking import masked_pair
 from etcray_storage.query.views.change_log import CATEGORIES, no_revision
 
 VALUE_CHARACTERS: Final = 60

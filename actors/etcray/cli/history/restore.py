@@ -20,8 +20,8 @@ from etcray.client.generated.restore import known_revision
 from etcray.client.restoring import NOW_MS
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.values import text_of
+from etcray_storage.kubernetes.masking import MASK, is_secret
 from etcray_storage.protocol import deadlines
-from etcray_storage.query.changes.masking import MASK, is_secret
 
 _PREFIX_ADVICE: Final = "--prefix restores the keys that begin with it"
 

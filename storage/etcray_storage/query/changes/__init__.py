@@ -9,6 +9,5 @@ filters by the stored digests (`history.digests`), and reads only the values of 
     search     `change_log`: counts what is hidden, and compares the values of the rest
     limited    finds the rows that a `kubernetes_history` with ORDER BY and LIMIT returns
 
-`field_changes` compares two values field by field, and `masking` hides those of Secrets. Gateways and
-commands use them too.
+`field_changes` compares two values field by field. Gateways and commands use it too.
 """

@@ -18,6 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from etcray_storage.kubernetes.digest import BOOKKEEPING, LAST_APPLIED
+from etcray_storage.kubernetes.masking import AFTER, BEFORE, MASK, PUBLIC_PATH, masked_object
 
 FIELDS_MAX: Final = 50
 LINES_MAX: Final = 40
@@ -92,6 +93,19 @@ def compare(
         return Compared([Field("", _change(old is None, new is None), sizes[0], sizes[1])], 0, False)
     before, after = _as_stored(texts[0], texts[1]), _as_stored(texts[1], texts[0])
     return _compared([("", _change(old is None, new is None), before, after)], False, whole)
+
+
+def masked_field(field: Field) -> Field:
+    """Mask a changed field of a Secret. One without a path holds the whole object."""
+    if PUBLIC_PATH.match(field.path):
+        return field
+    if field.change not in ("added", "removed"):
+        return Field(field.path, field.change, BEFORE, AFTER)
+    whole = "" if field.path else field.old or field.new or ""
+    text = masked_object(whole.encode(), None, MASK) or MASK
+    if field.change == "added":
+        return Field(field.path, field.change, new=text)
+    return Field(field.path, field.change, old=text)
 
 
 def _as_stored(text: Any, other: Any) -> Any:

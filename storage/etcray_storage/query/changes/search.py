@@ -25,13 +25,13 @@ from etcray_storage.kubernetes import MAGIC, object_json
 from etcray_storage.kubernetes.digest import decode_identity, is_namespace
 from etcray_storage.kubernetes.kinds import COMPACTION_KEY
 from etcray_storage.kubernetes.managers import CONTROLLER_MANAGERS, repeating_manager
+from etcray_storage.kubernetes.masking import is_secret
 from etcray_storage.lineage import ALL_REVISIONS, NO_TIME_MS
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
 from etcray_storage.protocol.limits import MIB
 from etcray_storage.protocol.own_keys import OWN_PREFIX, hides_own_keys
-from etcray_storage.query.changes.field_changes import compare
+from etcray_storage.query.changes.field_changes import compare, masked_field
 from etcray_storage.query.changes.filters import REJECTED, SHOWN, Filter, Filters, user_of
-from etcray_storage.query.changes.masking import is_secret, masked_field
 from etcray_storage.query.changes.pieces import (
     Piece,
     between,

@@ -17,7 +17,7 @@ import pyarrow.parquet as parquet
 from etcray_storage.history.digests import DIGEST_FORMAT
 from etcray_storage.kubernetes import object_json
 from etcray_storage.kubernetes.kinds import KEY_ROOT
-from etcray_storage.query.changes.masking import is_secret, is_secret_identity, masked_object
+from etcray_storage.kubernetes.masking import is_secret, is_secret_identity, masked_object
 from etcray_storage.query.engine import PythonFunction, VectorFunction
 from etcray_storage.query.views.masked_columns import JSON_FUNCTION, TEST_FUNCTION
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from etcray_storage.query.changes.masking import AFTER, BEFORE, MASK
+from etcray_storage.kubernetes.masking import AFTER, BEFORE, MASK
 
 TEST_FUNCTION: Final = "masking_applies"
 JSON_FUNCTION: Final = "masking_json"

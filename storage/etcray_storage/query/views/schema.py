@@ -319,12 +319,16 @@ def statements(
     known = _revisions(position, gaps, gap_times, unknown_times, ancestors, is_export=bool(exported))
     checks = [_FAIL_IN_EXPORT if exported else _FAIL, *known]
     needs_checks = any("store.known_" in statement for statement in chosen)
-    shown = "true" if exported else f"NOT {is_receipt_sql('key_text')}"
-    views = [
+    views = _row_views(rows, has_receipts=not exported)
+    return [*views, _dated(timeline.suspects), *(checks if needs_checks else ()), *chosen]
+
+
+def _row_views(rows: str, *, has_receipts: bool) -> list[str]:
+    shown = f"NOT {is_receipt_sql('key_text')}" if has_receipts else "true"
+    return [
         f"CREATE VIEW store.all_rows AS {rows}",
         f"CREATE VIEW store.rows AS FROM store.all_rows WHERE {shown}",
     ]
-    return [*views, _dated(timeline.suspects), *(checks if needs_checks else ()), *chosen]
 
 
 def _of_recipes(

@@ -1,5 +1,5 @@
 /**
- * Masks the values of Kubernetes Secrets. The names of their entries stay visible. `query/changes/masking.py` has the same rules.
+ * Masks the values of Kubernetes Secrets. The names of their entries stay visible. `kubernetes/masking.py` has the same rules.
  */
 
 export const MASK = "***";

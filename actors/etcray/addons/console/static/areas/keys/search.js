@@ -36,7 +36,7 @@ export async function showFound(place, text, signal) {
   }
   fill(place, element("p", { class: "quiet", "aria-busy": "true" }, "Searching…"));
   try {
-    const { rows: found } = await sql(QUERY, { text }, { signal });
+    const { rows: found } = await sql(QUERY, { text }, { signal, showsSecrets: true });
     const rows = found.filter(([, , , isHidden]) => !isHidden);
     const hidden = rows.length < found.length && `. Not shown: matches in etcray's own keys. To find those, begin the search with ${OWN}/`;
     const links = rows.slice(0, FOUND_MAX).map(([key, , part]) =>

@@ -12,13 +12,12 @@ from typing import Any, Final
 
 from etcray_storage.kubernetes import object_json
 from etcray_storage.kubernetes.digest import LAST_APPLIED, decode_identity, digest
-from etcray_storage.query.changes.field_changes import Field
 
 MASK: Final = "***"
 BEFORE: Final = f"{MASK} (before)"
 AFTER: Final = f"{MASK} (after)"
 
-_PUBLIC_PATH: Final = re.compile(r"(apiVersion|kind|metadata|type|immutable)($|[.\[])")
+PUBLIC_PATH: Final = re.compile(r"(apiVersion|kind|metadata|type|immutable)($|[.\[])")
 
 
 def is_secret(key: bytes, value: bytes | None) -> bool:
@@ -37,20 +36,6 @@ def masked_object(value: bytes, other: bytes | None, if_changed: str) -> str | N
     `other` version get the mask `if_changed`."""
     secret = _secret(value)
     return _masked(secret, _secret(other), if_changed).decode() if secret else None
-
-
-def masked_field(field: Field) -> Field:
-    """Mask a changed field of a Secret. One without a path holds the whole object."""
-    if _PUBLIC_PATH.match(field.path):
-        return field
-    if field.change not in ("added", "removed"):
-        return Field(field.path, field.change, BEFORE, AFTER)
-    text = MASK
-    if not field.path and (secret := _secret((field.old or field.new or "").encode())):
-        text = _masked(secret, {}, MASK).decode()
-    if field.change == "added":
-        return Field(field.path, field.change, new=text)
-    return Field(field.path, field.change, old=text)
 
 
 def masked_pair(old: bytes | None, new: bytes | None) -> tuple[bytes | None, bytes | None]:
@@ -76,7 +61,7 @@ def _secret(value: bytes | None) -> dict[str, Any]:
 def _masked(secret: dict[str, Any], other: dict[str, Any], if_changed: str) -> bytes:
     shown = dict(secret)
     for name, entries in secret.items():
-        if not _PUBLIC_PATH.match(name):
+        if not PUBLIC_PATH.match(name):
             shown[name] = _masked_entries(entries, other.get(name), if_changed)
     match secret:
         case {"metadata": {"annotations": dict(annotations)}} if LAST_APPLIED in annotations:
