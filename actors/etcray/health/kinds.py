@@ -15,6 +15,7 @@ CRITICAL, WARNING, INFO = Severity
 HEALING: Final = "healing"
 BACKUPS: Final = "backups"
 NOT_READY: Final = "is not ready"
+UNKNOWN_STATE: Final = "is in an unknown state"
 
 KINDS: Final[dict[str, Kind]] = {}
 """All kinds of condition, by name. Each `Kind` registers itself here."""
@@ -37,7 +38,14 @@ class Kind:
     def __post_init__(self) -> None:
         KINDS[self.name] = self
 
-    def found(self, message: str = "", subject: str = "", host: str = "", advice: str = "") -> Condition:
+    def found(
+        self,
+        message: str = "",
+        subject: str = "",
+        host: str = "",
+        advice: str = "",
+        peers: Iterable[str] = (),
+    ) -> Condition:
         return Condition(
             name=self.name,
             severity=self.severity,
@@ -47,6 +55,7 @@ class Kind:
             advice=advice or self.advice,
             degrades=self.degrades,
             is_pending=self.is_pending,
+            peers=tuple(peers),
         )
 
     def among(self, conditions: Iterable[Condition]) -> list[Condition]:
@@ -77,6 +86,7 @@ NO_QUORUM: Final = Kind(
     "still serve. If Ray has ended a node, `ray start` on that machine may be all that is needed. Only if "
     'their disks are lost, see "Loss of quorum" in failures.md',
     (HEALING,),
+    state="does not serve, because it has no quorum",
 )
 NO_LEADER: Final = Kind(
     "NoLeader",
@@ -84,6 +94,7 @@ NO_LEADER: Final = Kind(
     "there is no leader",
     "If this lasts, check the network between the members",
     (HEALING,),
+    state="does not serve",
 )
 NO_GATEWAY: Final = Kind(
     "NoGateway",
@@ -91,6 +102,7 @@ NO_GATEWAY: Final = Kind(
     "a gateway that clients depend on is down, or no gateway reaches the leader",
     "See the conditions of the gateways",
     (HEALING,),
+    state="does not serve at some or all of its endpoints",
 )
 CORRUPT: Final = Kind(
     "Corrupt",
@@ -124,12 +136,19 @@ HISTORY_DOWN: Final = Kind(
     state="serves keys, but SQL and backups are down",
 )
 
+HOST_DOWN: Final = Kind(
+    "HostDown",
+    WARNING,
+    "a machine that runs actors of the cluster does not answer: it is off or cut off, or Ray has ended there",
+    "Bring that machine back, and start Ray there unless it runs. If it is gone for good, add another "
+    "machine to Ray, which then takes its place",
+)
 SUPERVISOR_DOWN: Final = Kind(
     "SupervisorDown",
     WARNING,
     "the supervisor does not answer, as when Ray's head is down or was restarted, so nothing is restarted or "
     "replaced",
-    "If this lasts, check Ray's head",
+    "If this lasts, bring Ray's head back at the same address. Leave the other machines running",
     (HEALING,),
 )
 RAY_HEAD_DOWN: Final = Kind(
@@ -137,7 +156,7 @@ RAY_HEAD_DOWN: Final = Kind(
     WARNING,
     "Ray's head does not answer the supervisor, so nothing is restarted or replaced, and this status may be "
     "outdated",
-    "Bring the head back before Ray stops its nodes",
+    "Bring the head back at the same address, before Ray stops its nodes. Leave the other machines running",
     (HEALING,),
 )
 SUPERVISOR_STALLED: Final = Kind(
@@ -435,7 +454,7 @@ STOPS_SERVING: Final = (NO_QUORUM.name, NO_LEADER.name, NO_GATEWAY.name, STARTIN
 """These conditions mean that linearizable reads fail, or may fail, at an endpoint that clients depend on."""
 
 _UNCERTAIN_STATES: Final = {
-    SUPERVISOR_STALLED.name: "is in an unknown state",
+    SUPERVISOR_STALLED.name: UNKNOWN_STATE,
     STARTING.name: "is starting",
     LEADER_CHANGING.name: "is changing its leader",
 }

@@ -36,6 +36,10 @@ def of_answers(members: Sequence[MemberStatus], copies: Mapping[str, HistoryStat
     yield from of_secrets(members, [one.follow for one in copies.values() if one.follow is not None])
 
 
+def host_down(host: str) -> Condition:
+    return kinds.HOST_DOWN.found(f"host {host} does not answer", host, host)
+
+
 def of_quorum(running: int, voters: int, *, has_leader: bool) -> Iterator[Condition]:
     needed = voters // 2 + 1
     count = f"{running} of {voters} voters answer, and the quorum is {needed}"
