@@ -37,14 +37,18 @@ def hosts(monkeypatch):
     machine.end()
 
 
-def test_sql_and_backups_outlive_the_machine_of_the_history(hosts, tmp_path):
+def start(hosts, shared):
     ray = hosts.start_ray(1, 2, 3, 4)
     where = ("--address", ray, "--name", "jobs", "--data-dir", str(hosts.directory / "data"))
-    backups = ("--backup-dir", str(tmp_path), "--backup-every", "10s")
+    backups = ("--backup-dir", str(shared), "--backup-every", "10s")
     placed = ("--members-on", ",".join(map(Hosts.address, (2, 3, 4))), "--replace-after", "5")
     unshared = hosts.start(1, "etcray", "up", *where, *placed, "--backup-dir", str(hosts.directory / "b"))
     assert "is not shared" in "".join(unshared.communicate(timeout=120))
     hosts.run(1, "etcray", "up", *where, *backups, *placed, "--auto-tls", "--detach")
+
+
+def test_sql_and_backups_outlive_the_machine_of_the_history(hosts, tmp_path):
+    start(hosts, tmp_path)
     programs = [
         hosts.start(1, "python", *how) for how in (("-c", ANALYST), ("-m", Observer.__module__, "tell"))
     ]
@@ -86,8 +90,7 @@ def test_sql_and_backups_outlive_the_machine_of_the_history(hosts, tmp_path):
         lambda: is_written_by(2) and len(copies_with_the_secret()) == 2,
         "a backup, and the rows in both copies",
     )
-    addresses = set(map(Hosts.address, (2, 3, 4)))
-    wait_for(lambda: {node.address for node in backed_up().nodes} == addresses, "the record of the nodes")
+    wait_for(lambda: [one.hostname for one in backed_up().nodes] == ["host2", "host3", "host4"], "the nodes")
 
     # 2. Its machine is lost without a word.
     hosts.unplug(2)
