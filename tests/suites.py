@@ -19,6 +19,7 @@ not run again.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +27,7 @@ import pytest
 
 PARTS: Final = {
     "seeds": "sweeps of the seeds that follow those of .ci/run",
+    "planted": "searches for the bugs that are planted in simulations; .ci/run has one for each simulation",
     "backup-model": "a sweep of 2,000 seeds",
     "absent-nodes": "2,000 seeds of the control plane, on a Ray that lists nodes that are cut off or gone",
     "larger": "tests of .ci/run with more examples or more operations",
@@ -79,6 +81,12 @@ def seeds(usual: int, *, long: int) -> list[object]:
     """The seeds of a sweep, as parameters. `.ci/run` has the first `usual`, and `.ci/long` the others."""
     sweep = pytest.mark.long(part="seeds")
     return [*range(usual), *(pytest.param(seed, marks=sweep) for seed in range(usual, long))]
+
+
+def planted(names: Iterable[str], *, usual: str) -> list[object]:
+    """The bugs that a simulation must find, as parameters. All but `usual` are in `.ci/long`."""
+    search = pytest.mark.long(part="planted")
+    return [usual, *(pytest.param(name, marks=search) for name in names if name != usual)]
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

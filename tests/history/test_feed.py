@@ -19,11 +19,12 @@ from etcray_storage.protocol.limits import HISTORY_UNREAD_SECONDS_MAX
 from etcray_storage.protocol.types import MemberId
 from tests.history.local_history import Workload, fetch_all, rows_of
 from tests.member.local_cluster import LocalCluster, make_spec
+from tests.suites import seeds
 from tests.waiting import wait_for
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(1, long=3))
 def test_every_member_hands_out_every_change_in_order(tmp_path: Path, seed: int) -> None:
     with LocalCluster(tmp_path) as cluster:
         workload = Workload(cluster, seed)

@@ -18,6 +18,7 @@ from etcray_storage.history.store import HistoryStore
 from etcray_storage.history.tail import Tail
 from tests.history.local_history import Row, Workload, catch_up, following, model_rows
 from tests.member.local_cluster import LocalCluster, make_spec
+from tests.suites import seeds
 from tests.waiting import wait_for
 
 
@@ -41,7 +42,7 @@ def rows_behind(store: HistoryStore) -> list[Row]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", seeds(1, long=2))
 def test_it_holds_every_change_over_leader_changes_and_restarts(tmp_path: Path, seed: int) -> None:
     with LocalCluster(tmp_path / "members") as cluster:
         workload = Workload(cluster, seed)
@@ -56,7 +57,7 @@ def test_it_holds_every_change_over_leader_changes_and_restarts(tmp_path: Path, 
             assert rows_in(store) == workload.changes
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", seeds(1, long=2))
 @pytest.mark.slow
 def test_compactions_while_it_is_away_or_slow_lose_nothing(tmp_path: Path, seed: int) -> None:
     """Whatever members do meanwhile: they are defragmented, restarted, and lead in turn."""

@@ -236,7 +236,7 @@ class World:
         self.assert_equal(self.fed, [one for one in self.changes if one[0] > self.fed_after])
 
 
-@pytest.mark.parametrize("seed", seeds(2, long=8))
+@pytest.mark.parametrize("seed", seeds(1, long=8))
 def test_each_answer_equals_the_models_or_says_that_it_is_unknown(tmp_path, seed):
     world = World(tmp_path, seed)
     with world.stack:

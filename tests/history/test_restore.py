@@ -62,7 +62,7 @@ def scramble(kv, rng, keys):
     return revision
 
 
-@pytest.mark.parametrize("seed", seeds(2, long=30))
+@pytest.mark.parametrize("seed", seeds(1, long=30))
 def test_a_prefix_returns_to_its_past_despite_a_writer_and_interrupts(served, monkeypatch, seed):
     kv, rng, folder = served.kv, Random(seed), b"/generated/%d/" % seed
     prefix = folder + rng.choice((b"app/", b"a\xff"))

@@ -190,7 +190,7 @@ def test_the_oldest_of_very_many_episodes_are_joined() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(5, long=30))
+@pytest.mark.parametrize("seed", seeds(2, long=30))
 def test_sql_restores_and_erasures_find_the_true_revision(seed: int, tmp_path: Path, wall: WallClock) -> None:
     world, chance = world_of(seed, episodes=2), random.Random(seed)
     wall.ms = world.now_ms

@@ -36,7 +36,7 @@ def test_a_driver_is_killed_or_replaced_at_every_step(stores, fault, seed):
     assert at > 30
 
 
-@pytest.mark.parametrize("group", seeds(2, long=40))
+@pytest.mark.parametrize("group", seeds(1, long=40))
 def test_no_result_is_lost_or_repeated(stores, group):
     for seed in range(group * SEEDS_PER_TEST, (group + 1) * SEEDS_PER_TEST):
         print("seed", seed)

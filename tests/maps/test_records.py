@@ -103,7 +103,7 @@ def test_a_commit_keeps_the_stored_results_and_adds_all_others(kv, id_of):
 
 
 @pytest.mark.parametrize("kind", IDS)
-@pytest.mark.parametrize("seed", seeds(3, long=25))
+@pytest.mark.parametrize("seed", seeds(1, long=25))
 def test_overlapping_and_repeated_commits_store_each_result_once(kv, seed, kind):
     world, ids, returned = World(kv, seed), [IDS[kind](number) for number in range(300)], {}
     earlier = begin(kv)

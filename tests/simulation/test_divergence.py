@@ -19,6 +19,7 @@ from tests.simulation.hosts import Host
 from tests.simulation.profiles import ROUNDS, profile_named
 from tests.simulation.simulation import Simulation, machine_of, raft_of, simulation_over
 from tests.simulation.substitution import substituted
+from tests.suites import seeds
 
 CLUSTERS = 8
 QUIET_SECONDS = 2.0
@@ -32,9 +33,7 @@ def diverge(simulation: Simulation, host: Host) -> int:
     return int(machine.applied_index) + 1
 
 
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, CLUSTERS))]
-)
+@pytest.mark.parametrize("seed", seeds(1, long=CLUSTERS))
 def test_a_member_that_silently_diverges_is_named_within_a_heartbeat(seed: int) -> None:
     profile = profile_named("calm")
     with substituted(ObservedRaft, ObservedMachine, profile.raft_limits) as replacements:

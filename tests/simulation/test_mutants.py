@@ -14,6 +14,7 @@ from etcray_bench.simulation import invariants
 from tests.simulation.mutants import MUTANTS, Planted
 from tests.simulation.profiles import profile_named
 from tests.simulation.simulation import run_seed
+from tests.suites import planted
 
 pytestmark = pytest.mark.slow
 
@@ -33,19 +34,19 @@ def is_verdict(error: Exception) -> bool:
     return isinstance(error, AssertionError) and raised_in in CHECKERS
 
 
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", planted(MUTANTS, usual="double apply on retry"))
 def test_the_simulation_finds_the_mistake(name: str) -> None:
-    planted = MUTANTS[name]
-    profile = profile_named(planted.profile)
+    mistake = MUTANTS[name]
+    profile = profile_named(mistake.profile)
     for seed in range(SEEDS_MAX):
         try:
-            run_seed(seed, profile, planted.plant)
+            run_seed(seed, profile, mistake.plant)
         except Exception as error:
-            if is_verdict(error) or (planted.crash and re.match(planted.crash, str(error))):
+            if is_verdict(error) or (mistake.crash and re.match(mistake.crash, str(error))):
                 break
             raise
     else:
-        pytest.fail(f"{SEEDS_MAX} seeds of {planted.profile} did not notice: {name}")
+        pytest.fail(f"{SEEDS_MAX} seeds of {mistake.profile} did not notice: {name}")
     gc.collect()  # a call that the failed run left unfinished fails this test, and not a later one
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from tests.simulation.profiles import Profile
 from tests.simulation.simulation import run_seed
+from tests.suites import seeds
 
 pytestmark = pytest.mark.slow
 
@@ -18,7 +19,7 @@ STANDSTILLS = Profile(
 )
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", seeds(3, long=12))
 def test_nobody_loses_the_leader_when_everything_stands_still(seed: int) -> None:
     counts = run_seed(seed, STANDSTILLS).counts
     assert counts["stand_still"] > 0

@@ -25,7 +25,7 @@ from tests.suites import seeds
 
 WAIT_SECONDS = 120
 SHORT_TTL = 2
-SEEDS = seeds(2, long=12)
+SEEDS = seeds(1, long=12)
 RELEASES = [pytest.param(one.etcd, id=one.version) for one in distributions() if one.etcd]
 
 

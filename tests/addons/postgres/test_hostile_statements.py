@@ -20,6 +20,7 @@ from tests.storage.query.test_hostile import (  # noqa: F401
     milliseconds_for,
     target,
 )
+from tests.suites import REPEAT
 
 pytestmark = pytest.mark.slow
 
@@ -66,7 +67,10 @@ def outcome(port, sql, milliseconds):
     return CODES.get(state, {"invalid"} if state[:2] in ("08", "0A", "22", "26", "42") else set()), told
 
 
-@pytest.mark.parametrize("group", GROUPS)
+# The sandbox's own test has the same memory limits, and each of these statements may cost a new worker.
+@pytest.mark.parametrize(
+    "group", [pytest.param(one, marks=REPEAT) if one == "huge" else one for one in GROUPS]
+)
 def test_hostile_statements_are_refused_or_stopped_and_change_nothing(target, port, group):  # noqa: F811
     before, wrong = target.files(), []
     statements = [hostile for hostile in CORPUS if hostile.group == group]

@@ -15,6 +15,7 @@ from tests.gateway.tls.authority import Authority
 from tests.history.test_users import served  # noqa: F401
 from tests.storage.query import test_readable as readable
 from tests.storage.query.test_readable import stores  # noqa: F401
+from tests.suites import REPEAT
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -107,8 +108,10 @@ def enable_authentication(client):
     client.auth.enable()
 
 
-def test_nothing_tells_of_keys_that_the_user_may_not_read(stores):  # noqa: F811
-    """Two stores differ only in such keys, and give the same answers and errors."""
+@pytest.mark.parametrize("step", [10, pytest.param(1, marks=REPEAT)], ids=["every tenth", "all"])
+def test_nothing_tells_of_keys_that_the_user_may_not_read(stores, step):  # noqa: F811
+    """Two stores differ only in such keys, and give the same answers and errors. `test_readable` gives all
+    statements to the same sandbox."""
 
     def answers(store, secrets):
         with serving(store, client_auth=ClientAuth(bcrypt_cost=4)) as port, port.connect() as earlier:
@@ -135,7 +138,7 @@ def test_nothing_tells_of_keys_that_the_user_may_not_read(stores):  # noqa: F811
     statements = [
         "SELECT count(*) FROM history",
         "SELECT id, count(*) FROM leases, pg_attribute GROUP BY id ORDER BY id",
-        *readable.STATEMENTS,
+        *readable.STATEMENTS[::step],
     ]
     first, second = map(answers, stores, (readable.HERS, readable.OTHERS))
     assert first == second

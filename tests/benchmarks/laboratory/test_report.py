@@ -28,6 +28,7 @@ from etcray_bench.report.style import COLOURS
 from etcray_bench.results.reading import read_source
 from etcray_bench.results.records import PLACES, Event, Prediction, Slice, Variables
 from tests.benchmarks.laboratory.synthetic import killed, point, repeated, run_of, sample, write_run
+from tests.suites import seeds
 
 pytestmark = pytest.mark.slow
 
@@ -366,7 +367,7 @@ def test_on_several_nodes_the_page_says_what_ran_where(path: Path) -> None:
     assert page_of(path).html.count(places) == 1
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", seeds(2, long=8))
 def test_the_labels_of_the_horizontal_axis_do_not_overlap(seed: int) -> None:
     of_the_manual = [1_000, 4_000, 8_000, 12_000, 24_000, 32_000, 48_000]
     xs = random.Random(seed).sample(range(10 ** (seed + 1)), 2 * seed) if seed else of_the_manual

@@ -9,6 +9,7 @@ import pytest
 
 from etcray.client import AsyncClient, Client, FencedError, NotFoundError, Put, Version
 from etcray.client.objects import queue_consumer
+from tests.suites import seeds
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -87,7 +88,7 @@ def test_each_caller_of_a_batch_gets_the_answer_that_it_would_get_alone(kv):
     assert (kv.get("/same").version, kv.get_prefix("/twice/").count) == (3, 1)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", seeds(1, long=4))
 def test_cancelled_calls_lose_no_item_and_use_no_attempt(kv, seed):
     rng = random.Random(seed)
 

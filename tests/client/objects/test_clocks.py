@@ -20,7 +20,7 @@ from tests.client.objects.interleaving import World
 from tests.storage.machine_driver import MachineDriver
 from tests.suites import seeds
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("seed", seeds(10, long=200))]
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("seed", seeds(3, long=200))]
 
 KINDS = {
     "Txn": "TXN",

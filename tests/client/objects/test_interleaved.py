@@ -23,7 +23,7 @@ from tests.suites import seeds
 TTL = 3_600
 """Leases end when the test says so."""
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("seed", seeds(5, long=25))]
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("seed", seeds(2, long=25))]
 
 
 def test_a_counter_hands_out_each_number_once(kv, seed):

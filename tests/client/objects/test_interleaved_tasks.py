@@ -273,7 +273,7 @@ def test_every_item_ends_in_exactly_one_state(kv, seed, released, tmp_path):
     Scenario(World(kv, seed, faults=0.1)).run(released, tmp_path)
 
 
-@pytest.mark.parametrize("seed", seeds(2, long=25))
+@pytest.mark.parametrize("seed", seeds(1, long=25))
 def test_so_it_does_with_a_small_quota_and_restores(seed, released, tmp_path):
     with ExitStack() as stack:
         scenario = Scenario(RestoringWorld(stack, seed, 0.1, QUOTA), restores=2)
@@ -282,7 +282,7 @@ def test_so_it_does_with_a_small_quota_and_restores(seed, released, tmp_path):
 
 
 @pytest.mark.parametrize("is_withdrawn", [True, False])
-@pytest.mark.parametrize("seed", seeds(3, long=25))
+@pytest.mark.parametrize("seed", seeds(1, long=25))
 def test_a_close_at_any_step_of_a_get_uses_no_attempt(kv, seed, is_withdrawn):
     """The `get` is another task's, or that of a cancelled caller, as in a worker that stops."""
 

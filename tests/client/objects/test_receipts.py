@@ -45,7 +45,7 @@ def write_with_faults(kv, seed):
     return {prefix + b"n": b"%d" % count for prefix, count in added.items() if count}
 
 
-@pytest.mark.parametrize("seed", seeds(2, long=25))
+@pytest.mark.parametrize("seed", seeds(1, long=25))
 def test_a_prefix_has_only_what_was_written_despite_lost_and_late_requests(kv, seed):
     start = kv.get_prefix("").revision + 1
     expected = write_with_faults(kv, seed)
@@ -180,7 +180,7 @@ def test_a_denied_write_moves_no_receipts_and_takes_no_lease_each_time():
         assert (store.set(b"/a/"), store.receipts("/a/")) == (["Txn"], [])
 
 
-@pytest.mark.parametrize("seed", seeds(6, long=25))
+@pytest.mark.parametrize("seed", seeds(2, long=25))
 def test_a_user_who_may_write_only_the_prefix_writes_once_despite_lost_requests(seed):
     with ServingGateway() as serving, restricted(serving.address) as store:
         store.root.auth.grant_permission("writer", "read", "", prefix=True)

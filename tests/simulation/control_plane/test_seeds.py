@@ -7,6 +7,7 @@ import pytest
 from tests.simulation.control_plane.actors import ViolationError
 from tests.simulation.control_plane.planted import PLANTED
 from tests.simulation.control_plane.scenario import run_seed
+from tests.suites import planted
 
 CAMPAIGN = 2000
 GROUP = 40
@@ -42,7 +43,7 @@ def test_a_seed_repeats_its_run() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", PLANTED)
+@pytest.mark.parametrize("fault", planted(PLANTED, usual="two clusters"))
 def test_a_fault_that_is_put_back_is_found(fault: str) -> None:
     patch, symptom, side_effects, first = PLANTED[fault]
     with patch:

@@ -17,6 +17,7 @@ from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
 from etcray_storage.mvcc.tables.space import Space
 from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import Model, delete, flush, install_stream, open_compressing_all, put
+from tests.suites import seeds
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +37,7 @@ def expected(model: Model) -> int:
     return live_bytes(model.rows, model.compact_revision, model.items)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(1, long=3))
 def test_the_count_equals_the_model_whatever_happens_to_the_files(tmp_path: Path, seed: int) -> None:
     choose, model = random.Random(seed), Model(seed)
     directory = tmp_path / "tables"

@@ -23,6 +23,7 @@ from etcray_storage.protocol.types import Entry, EntryKind, HardState, Index, Me
 from tests.storage.log_workload import convert_closed
 from tests.storage.machine_driver import MEMBERS, SESSION, MachineDriver
 from tests.storage.tables_model import delete, flush, put, puts, read_history, rows_of, write_as_it_is
+from tests.suites import seeds
 
 
 def nothing_differs(_rows: Sequence[RevisionRow]) -> RevisionRow | None:
@@ -206,7 +207,7 @@ def test_memory_and_disk_that_differ_are_found(tmp_path: Path, damage: str) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", seeds(1, long=4))
 def test_sound_tables_are_never_called_damaged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -275,7 +276,7 @@ def test_segments_that_go_while_a_pass_is_under_way_are_passed_over(tmp_path: Pa
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", seeds(1, long=4))
 def test_sound_log_is_never_called_damaged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

@@ -6,6 +6,7 @@ import pytest
 
 from tests.storage.backup.model.planted import PLANTED
 from tests.storage.backup.model.scenario import Violation, run_seed
+from tests.suites import planted
 
 SEEDS = 2000
 PLANTED_SEEDS_MAX = 100
@@ -41,7 +42,7 @@ def test_all_seeds(first: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", PLANTED)
+@pytest.mark.parametrize("name", planted(PLANTED, usual="no alarm"))
 def test_a_planted_fault_is_found(name: str) -> None:
     def is_found(seed: int) -> bool:
         try:
