@@ -7,11 +7,16 @@ time, and 40 MB. A worker needs neither, so this module hides them.
 
 from __future__ import annotations
 
+import gc
+
 from etcray_storage.support.hidden_packages import hide
 
 if __name__ == "__main__":
     hide("numpy", "pandas")
+    gc.disable()  # imports make many objects and little garbage
     from etcray_storage.addons.postgres.adapter import dialect_of
     from etcray_storage.query.workers.worker import main
 
+    gc.freeze()
+    gc.enable()
     main(dialect_of)

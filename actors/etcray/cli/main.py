@@ -123,6 +123,10 @@ def for_all_commands(
 def main() -> NoReturn:
     """The entry point: every expected error becomes one message and an exit code."""
     gc.set_threshold(COLLECTION_THRESHOLD)
+    if sys.argv[1:] and sys.argv[1] in _MODULE_OF:
+        # The collections at exit would take a quarter of a short command's time. Other commands may run a
+        # user's code, whose open files need them.
+        atexit.register(gc.freeze)
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8")  # regardless of the locale, to match the bytes of keys
     atexit.register(hide_grpc_exit_error)
