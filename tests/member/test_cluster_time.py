@@ -146,3 +146,18 @@ def test_a_drift_does_not_add_up(drift: int, drifting: int) -> None:
         members.errors[drifting] -= drift
         members.run(1)
         assert all(abs(time() - members.true_ms) < 600 for time in members.times.values())
+
+
+@both_ways
+@pytest.mark.parametrize("wrong", [(0,), (1,), (0, 1), (1, 2), (0, 1, 2)])
+def test_only_a_quorum_has_a_lead_and_only_until_it_is_followed(error: int, wrong: tuple[int, ...]) -> None:
+    members = Members(0, 0, 0)
+    members.elect(0)
+    members.run(1)
+    members.errors = [error * (number in wrong) for number in range(3)]
+    if 0 in wrong:
+        assert members.times[0].lead_ms() == error, "the peers may have taken the step too"
+    members.run(2)
+    assert members.times[0].lead_ms() == (error if len(wrong) > 1 else 0)
+    members.run(MINUTE + 2)
+    assert members.times[0].lead_ms() == 0

@@ -29,7 +29,8 @@ LIMIT = AdmitRequest(key=b"limit", rate=3, period_ms=3_000, cost=1)
 
 
 class Run:
-    """One member's clock is never to be trusted. All clocks take steps that end within `MINUTE`."""
+    """One member's clock is never to be trusted. All clocks take steps that end within `MINUTE`, and one that
+    stays."""
 
     def __init__(self, seed: int) -> None:
         profile = Profile("true time", members=((3, 1, 3, 5)[seed % 4],), gateways=1, clients=0, watchers=0)
@@ -43,6 +44,7 @@ class Run:
         """When each admitted call began and ended."""
         self.deleted: set[bytes] = set()
         self.is_asking = True
+        self.paused = 0.0
         self._checked = 0
 
     def error(self) -> float:
@@ -71,7 +73,7 @@ class Run:
             if self.is_asking:
                 self.ask()
                 if self.wrong is not None and self.rng.random() < 0.05:
-                    self.wrong.wall_offset = self.error()
+                    self.wrong.wall_offset = self.paused + self.error()
             self.world.run(until=self.world.now + 0.25)
             changes = self.simulation.checker.changes
             for change in changes[self._checked :]:
@@ -87,6 +89,26 @@ class Run:
             for host in self.hosts:
                 host.wall_offset += step
             self.during(seconds)
+
+    def pause_all(self) -> None:
+        """A pause that only the wall clocks notice. It may end what was written before it."""
+        self.is_asking = False
+        self.during(0.5)
+        self.check_limit()
+        self.paused = self.rng.choice((2.0, 20.0, 3_600.0))
+        for host in self.hosts:
+            host.wall_offset += self.paused
+        self.ends = {key: (earliest - self.paused, latest) for key, (earliest, latest) in self.ends.items()}
+        self.admitted, self.is_asking = [], True
+        self.during(MINUTE * 2.5)
+        time = machine_of(self.simulation.leaders()[0]).time_ms / 1000
+        assert abs(1.7e9 + self.world.now + self.paused - time) < 1, "the pause does not count"
+
+    def check_limit(self) -> None:
+        for began, _ in self.admitted:
+            end = began + LIMIT.period_ms / 1000 - TOLERANCE
+            within = [call for call in self.admitted if began <= call[0] and call[1] < end]
+            assert len(within) <= LIMIT.rate, "the limiter has admitted too much"
 
     def lose_one(self) -> None:
         host = self.rng.choice([*self.simulation.leaders(), self.rng.choice(self.hosts)])
@@ -122,17 +144,16 @@ class Run:
         faults = [self.step_all, self.lose_one, self.lose_one, self.stop_all, self.stand_still, self.transfer]
         for fault in self.rng.sample(faults, len(faults)):
             fault()
+        assert len(self.admitted) > 3 * LIMIT.rate
+        self.pause_all()
         self.is_asking = False
         self.during(3.0)
 
         due = {key for key, (_, latest) in self.ends.items() if latest + 1 + TOLERANCE < self.world.now}
         assert len(due) > 20
         assert due <= self.deleted, "an entry lives too long"
-        assert len(self.admitted) > 3 * LIMIT.rate
-        for began, _ in self.admitted:
-            end = began + LIMIT.period_ms / 1000 - TOLERANCE
-            within = [call for call in self.admitted if began <= call[0] and call[1] < end]
-            assert len(within) <= LIMIT.rate, "the limiter has admitted too much"
+        assert len(self.admitted) >= 2 * LIMIT.rate
+        self.check_limit()
 
 
 def run(seed: int, plant=lambda _: None) -> None:
@@ -160,3 +181,8 @@ def test_a_leader_that_goes_by_its_wall_clock_is_caught() -> None:
 
     with pytest.raises(AssertionError, match=r"early|too long|too much"):
         run(1, plant)
+
+
+def test_a_leader_that_notes_no_lead_is_caught() -> None:
+    with pytest.raises(AssertionError, match=r"early|too much"):
+        run(1, lambda replacements: replacements.set(ClusterTime, "lead_ms", lambda _: 0))

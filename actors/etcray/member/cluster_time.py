@@ -13,6 +13,8 @@ keeps it as an offset from that clock. Every envelope has the sender's `Reading`
 3. **Succession.** The leader numbers its decisions, and a member takes the time of any peer that knows a
    later one. Votes travel in envelopes too, so a new leader continues the time of its predecessor, even if it
    has just restarted.
+4. **Lead.** Wall clocks that differ from it may be right, as after a virtual machine's pause. Until that
+   is decided, the leader notes their lead in each entry, so that new TTLs hold either way (`machine.leases`).
 
 An envelope may be late, so a reading is only a lower bound of the sender's clocks. A member of 0.3 sends no
 reading, and counts as silent.
@@ -37,6 +39,8 @@ DISPUTE_MS_MAX: Final = 2_000
 LASTING_MS: Final = 60_000
 """How long a quorum's clocks must differ from the cluster's time to correct it."""
 READING_AGE_MS_MAX: Final = 30_000
+STEP_SHARED_MS: Final = 2_000
+"""For so long after its last envelope, a peer is assumed to take the same steps as this member's clock."""
 
 _NO_DECISION: Final = (0, 0)
 _AGREED_AT_START: Final = (0, 1)
@@ -56,6 +60,11 @@ class _Measured(NamedTuple):
     ms: int
     at: int
     """When it was measured, by the monotonic clock."""
+
+
+def _shared_difference(offsets: list[int], quorum: int, offset: int) -> int:
+    """By how much a quorum of the sorted offsets is at least above this one, or below it."""
+    return max(0, offsets[-quorum] - offset) + min(0, offsets[quorum - 1] - offset)
 
 
 class ClusterTime:
@@ -82,6 +91,8 @@ class ClusterTime:
         self.standing = Standing.GUESSED
         self._walls: dict[MemberId, _Measured] = {}
         """The offset of each peer's wall clock."""
+        self._own_walls: dict[MemberId, int] = {}
+        """The offset of this member's wall clock when each peer was last heard."""
         self._deviation: _Measured | None = None
         """By how much a quorum has at least differed from the cluster's time, and since when."""
         self._decided_at = now
@@ -104,11 +115,27 @@ class ClusterTime:
         """How far this machine's clock is ahead of the cluster's time; 0 during a dispute."""
         return 0 if self.standing is Standing.DISPUTED else self._wall_ms() - self()
 
+    def lead_ms(self) -> int:
+        """By how much the time may be about to jump; negative if back. Read this before the time."""
+        if self._deviation is None and abs(self._wall_ms() - self._now() - self._kept[0]) <= AGREED_MS:
+            return 0
+        with self._lock:
+            now, voters = self._now(), self._voters()
+            own, quorum = self._wall_ms() - now, len(voters) // 2 + 1
+            offsets = [own] + [
+                wall.ms + (own - self._own_walls[peer] if now <= wall.at + STEP_SHARED_MS else 0)
+                for peer, wall in self._walls.items()
+                if peer in voters and now <= wall.at + READING_AGE_MS_MAX
+            ]
+            lead = _shared_difference(sorted(offsets), min(quorum, len(offsets)), self._kept[0])
+        return lead if abs(lead) > AGREED_MS else 0
+
     def heard(self, peer: MemberId, reading: Reading, *, leads: bool) -> None:
         """Call this before Raft sees the envelope's messages."""
         with self._lock:
             now, (offset, decision) = self._now(), self._kept
             self._walls[peer] = _Measured(reading.wall_ms - now, now)
+            self._own_walls[peer] = self._wall_ms() - now
             ahead = reading.time_ms - now - offset
             if reading.decision > decision:
                 is_near = -AGREED_MS <= ahead <= EXACT_MS
@@ -121,6 +148,7 @@ class ClusterTime:
     def forget(self, peer: MemberId) -> None:
         with self._lock:
             self._walls.pop(peer, None)
+            self._own_walls.pop(peer, None)
 
     def review(self, leading_term: int) -> None:
         """Call this about once a second. The term is 0 unless this member leads."""
@@ -169,7 +197,7 @@ class ClusterTime:
         offsets, quorum = self._wall_offsets(now)
         offset, before, found = self._kept[0], self._deviation, 0
         if len(offsets) >= quorum:
-            found = max(0, offsets[-quorum] - offset) + min(0, offsets[quorum - 1] - offset)
+            found = _shared_difference(offsets, quorum, offset)
         if abs(found) <= EXACT_MS:
             self._deviation = None
         elif before is None or before.ms * found < 0:

@@ -28,6 +28,8 @@ class Clock:
     def __init__(self) -> None:
         self.time_ms = 0
         """The time is in milliseconds since 1970."""
+        self.lead_ms = 0
+        """How far the wall clocks are ahead of it, by the current entry's CLOCK_LEAD. Not stored."""
         self._taken_ms = 0
 
     def advance(self, time_ms: int, version: int) -> None:

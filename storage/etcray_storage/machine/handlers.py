@@ -82,6 +82,7 @@ from etcray_storage.protocol.commands import (
     SourceChanges,
     decode_auth_enable,
     decode_by_user,
+    decode_lead,
     decode_lease_checkpoint,
     decode_lease_expiry,
     decode_level,
@@ -107,7 +108,12 @@ _TXN_OPS_UNLIMITED = REQUEST_BYTES_MAX
 may be set differently on every gateway, and members must not disagree about it."""
 
 _WRAPPERS: Final = frozenset((CommandKind.AS_USER, CommandKind.RECONFIGURE_AS_USER))
-_ONLY_OWN: Final = (CommandKind.CLUSTER_VERSION, CommandKind.SOURCE_CHANGES, CommandKind.CONTROL)
+_ONLY_OWN: Final = (
+    CommandKind.CLUSTER_VERSION,
+    CommandKind.SOURCE_CHANGES,
+    CommandKind.CONTROL,
+    CommandKind.CLOCK_LEAD,
+)
 """Only the cluster's own batches may use these, also without authentication. CLUSTER_VERSION stops the member
 if the version is too new, and SOURCE_CHANGES writes at revisions of the sender's choice."""
 _NOT_PLAIN: Final = frozenset({*_WRAPPERS, *map(int, _ONLY_OWN)})
@@ -171,6 +177,7 @@ class Handlers:
             CommandKind.ADD_WITH_TTL: (AddRequest.FromString, may.add, self._add_with_ttl),
             CommandKind.ADMIT: (AdmitRequest.FromString, may.admit, self._admit),
             CommandKind.EXPIRE_KEYS: (bytes, may.own, self._expire_keys),
+            CommandKind.CLOCK_LEAD: (decode_lead, may.own, self._note_lead),
             CommandKind.COMPACT: (CompactionRequest.FromString, may.admin, self._compact),
             CommandKind.ALARM: (AlarmRequest.FromString, may.alarm, alarms.apply),
             CommandKind.LEASE_GRANT: (LeaseGrantRequest.FromString, may.signed_in, self._grant),
@@ -428,7 +435,7 @@ class Handlers:
         rate_limits.check(request)
         self._refuse_write(needs_space=False)
         if self._version.value >= versions.LIMITER_PERIODS:
-            window, txn = rate_limits.plan(self._store, request, self._clock.time_ms)
+            window, txn = rate_limits.plan(self._store, self._leases, request, self._clock)
         else:
             window, txn = rate_limits.plan_with_one_window(self._store, request, self._clock.time_ms)
         if txn is not None:
@@ -457,6 +464,10 @@ class Handlers:
     def _expire_keys(self, _request: bytes) -> bytes:
         self._refuse_write(needs_space=False)
         self._leases.expire_keys()
+        return b""
+
+    def _note_lead(self, lead_ms: int) -> bytes:
+        self._clock.lead_ms, self._leases.index = lead_ms, self.index
         return b""
 
     def _checkpoint(self, command: LeaseCheckpoint) -> bytes:

@@ -15,6 +15,11 @@ leases: a lease granted later is skipped.
 
 A key may have a deadline in place of a lease (`protocol.deadlines`). Nothing else is stored for it. The
 leader proposes EXPIRE_KEYS when one has passed, and the replicated clock decides which keys that deletes.
+
+While the wall clocks differ from that clock (CLOCK_LEAD), nobody knows yet whether it will jump to them. No
+deadline is right in both cases, but a lease is, because it counts seconds. So a TTL then becomes a
+*stand-in*: a real lease, whose ID is the later of the two deadlines. Readers know such leases from stores
+without deadlines.
 """
 
 from __future__ import annotations
@@ -42,6 +47,9 @@ LEASE_TTL_SECONDS_MIN: Final = 2
 
 EXPIRED_KEYS_MAX: Final = 1_000
 """The most keys that one EXPIRE_KEYS deletes. A change needs a new cluster version."""
+
+STAND_IN_MS: Final = 128
+"""The puts of so long share a stand-in, if their TTLs are equal. A change needs a new cluster version."""
 
 PART = "lease"
 
@@ -74,6 +82,8 @@ class Leases:
         self._store = store
         self._clock = clock
         self._version = version
+        self.index = Index(0)
+        """The index of the last entry with a CLOCK_LEAD."""
         self.key_expiries = 0
         """How often this instance has applied EXPIRE_KEYS."""
         self._leases: dict[int, Lease] = {}
@@ -117,8 +127,35 @@ class Leases:
         if not self.is_deadline(lease):
             raise error_by_number(errors.LEASE_NOT_FOUND.number)
         if deadlines.is_ttl(lease):
-            return deadlines.at(self._clock.time_ms + deadlines.ttl_ms_of(lease))
+            return self._after(deadlines.ttl_ms_of(lease))
         return lease
+
+    def _after(self, ttl_ms: int) -> int:
+        """The lease field for a TTL that begins now."""
+        if self._clock.lead_ms and (stand_in := self._stand_in(ttl_ms)):
+            return stand_in
+        time_ms = self._clock.time_ms + ttl_ms
+        if self._version.value >= versions.CLOCK_LEADS:
+            while deadlines.at(time_ms) in self._leases and time_ms < deadlines.TIME_MS_MAX:
+                time_ms += 1  # that lease may end much earlier
+        return deadlines.at(time_ms)
+
+    def _stand_in(self, ttl_ms: int) -> int:
+        """Grant a stand-in, or restart one with the same TTL. NO_LEASE if the TTL is too long for one."""
+        ttl_seconds = max(1, -(-ttl_ms // 1000))
+        if ttl_seconds > LEASE_TTL_SECONDS_MAX:
+            return NO_LEASE
+        end_ms = self._clock.time_ms + max(self._clock.lead_ms, 0) + ttl_ms
+        for time_ms in range(end_ms + -end_ms % STAND_IN_MS, deadlines.TIME_MS_MAX):
+            lease = deadlines.at(time_ms)
+            known = self._leases.get(lease)
+            if self.key_count(lease) if known is None else known.ttl_seconds != ttl_seconds:
+                continue
+            if known is None or known.granted_index != self.index:
+                self._leases[lease] = Lease(ttl_seconds, ttl_seconds * 1000, self.index)
+                self._note(lease)
+            return lease
+        return NO_LEASE
 
     def overdue_keys(self, time_ms: int, count: int) -> list[bytes]:
         """The first keys whose deadlines have passed at this time, longest overdue first."""

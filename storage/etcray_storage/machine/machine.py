@@ -298,6 +298,7 @@ class StateMachine:
             payload = decode_payload(entry.data)
             self._clock.advance(payload.time_ms, self._version.value)
             answers = [self._apply_batch(data, place) for place, data in enumerate(payload.batches)]
+            self._clock.lead_ms = 0
         self.changes = self._store.end_entry()
         revisions, errors = [one.revisions for one in answers], [one.errors for one in answers]
         self.outcomes = encode_outcomes(Outcomes(revision_before, revisions, errors, self._retries))

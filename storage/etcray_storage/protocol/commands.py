@@ -87,6 +87,8 @@ class CommandKind(IntEnum):
     """An AddRequest with `ttl_ms`, which a member that knows only ADD would ignore."""
     ADMIT = 36
     """An AdmitRequest of `proto/limiter.proto`."""
+    CLOCK_LEAD = 37
+    """From the leader, first in an entry: by how many milliseconds the wall clocks are ahead of its time."""
 
 
 RECONFIGURATIONS: Final = frozenset(
@@ -484,6 +486,7 @@ decode_by_user = msgspec.msgpack.Decoder(ByUser).decode
 decode_auth_enable = msgspec.msgpack.Decoder(AuthEnable).decode
 encode_cluster_version = msgspec.msgpack.Encoder().encode
 decode_version = msgspec.msgpack.Decoder(int).decode
+decode_lead = msgspec.msgpack.Decoder(int).decode
 decode_source_changes = msgspec.msgpack.Decoder(SourceChanges).decode
 decode_prefix_quotas = msgspec.msgpack.Decoder(PrefixQuotas).decode
 decode_credentials = msgspec.msgpack.Decoder(Credentials).decode
@@ -499,3 +502,9 @@ def encode_prefix_quotas(command: PrefixQuotas) -> bytes:
 def is_reconfiguration(batch: Batch) -> bool:
     """Whether any command of this batch changes the membership. Such a command must be alone in its batch."""
     return not RECONFIGURATIONS.isdisjoint(batch.kinds)
+
+
+def encode_lead_batch(lead_ms: int) -> bytes:
+    """An encoded batch with one CLOCK_LEAD."""
+    request = msgspec.msgpack.encode(lead_ms)
+    return encode_batch(Batch(INTERNAL_SESSION, 0, 0, bytes([CommandKind.CLOCK_LEAD]), [request]))

@@ -76,6 +76,23 @@ def admitted_at_ms(state: bytes) -> int:
     return max([sliding_window.admitted_at_ms(window) for window in _windows(state)], default=0)
 
 
+def idle_at_ms(state: bytes) -> int:
+    """When the last unit is free, and the last claim has ended."""
+    ends = [0]
+    for window in _windows(state):
+        at_ms, _, entries = _parts(window)
+        notes = [number for free_in, number in entries if free_in == 0]
+        ends += [at_ms + entries[-1][0], notes[3] if len(notes) == 5 else 0]
+    return max(ends)
+
+
+def moved_by(state: bytes, ms: int) -> bytes:
+    """The state as if its admissions had been made that much later."""
+    return _joined(
+        [sliding_window.moved_to(one, sliding_window.admitted_at_ms(one) + ms) for one in _windows(state)]
+    )
+
+
 def admit(state: bytes, request: AdmitRequest, now_ms: int) -> Outcome:
     period_ms: int = request.period_ms
     periods = _read(state, period_ms, now_ms)
@@ -154,6 +171,10 @@ def _written(periods: dict[int, Period]) -> bytes:
         at_ms, turn, entries = _parts(window)
         entries = _folded(entries, ENTRIES_MAX - len(notes))
         windows.append(_window(at_ms, turn, [(0, note) for note in notes] + entries))
+    return _joined(windows)
+
+
+def _joined(windows: list[bytes]) -> bytes:
     return windows[0] if len(windows) == 1 else b"[2,%b]" % b",".join(windows)
 
 

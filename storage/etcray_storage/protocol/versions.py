@@ -20,7 +20,7 @@ begins at FIRST, and an entry is always applied by the rules of the version at w
     10  the command ADD
     11  deadlines of keys; the commands EXPIRE_KEYS, ADD_WITH_TTL and ADMIT
     12  the rule of `machine.queue_space`; the quota, and whether it is why NOSPACE is raised, are replicated
-    13  ADMIT keeps a window for each period, and claims (`limiter_state`)
+    13  ADMIT keeps a window for each period, and claims (`limiter_state`); the command CLOCK_LEAD
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ ADDITIONS: Final = 10
 DEADLINES: Final = 11
 QUEUE_SPACE: Final = 12
 LIMITER_PERIODS: Final = 13
+CLOCK_LEADS: Final = 13
 FLOOR: Final = 10
 """The lowest at which a cluster serves. Every release that may run beside this one supports it, so a quorum
 is enough to raise a cluster to it, and it cannot be held back."""
@@ -57,6 +58,7 @@ COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {
     CommandKind.EXPIRE_KEYS: DEADLINES,
     CommandKind.ADD_WITH_TTL: DEADLINES,
     CommandKind.ADMIT: DEADLINES,
+    CommandKind.CLOCK_LEAD: CLOCK_LEADS,
 }
 """A new command needs a row here, with a new version; all others are in FIRST. `tests/upgrade` checks it."""
 

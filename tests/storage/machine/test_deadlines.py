@@ -43,6 +43,7 @@ def test_exactly_the_longest_overdue_keys_are_deleted(seed, monkeypatch):
             )
             assert driver.answer(rng.choice([put, plain, general]))[0] == 0
             model[key] = deadlines.at(driver.time_ms + ttl) if deadlines.is_ttl(lease) else lease
+            model[key] += deadlines.is_ttl(lease) and model[key] == granted
         elif draw < 0.6 and key in model:
             driver.put(key, b"w", ignore_lease=True)
         elif draw < 0.7:

@@ -69,14 +69,21 @@ def unexpired(context: Context, pairs: Sequence[KeyValue]) -> Steps[list[KeyValu
         {pair.lease for pair in pairs if pair.lease < 0 and deadlines.has_passed(pair.lease, now)}
     )
     passed, alive = 0, len(suspects)  # a bisection that tries the latest first
+    overdue: set[int] = set()
     while passed < alive:
         at = alive - 1 if alive == len(suspects) else (passed + alive) // 2
         found = yield from steps.send(context, calls.time_to_live(suspects[at], False))
+        if found.granted_ttl and at > passed:
+            first = yield from steps.send(context, calls.time_to_live(suspects[passed], False))
+            if not first.granted_ttl:  # a stand-in says nothing about the store's clock
+                overdue.add(suspects.pop(at))
+                alive -= 1
+                continue
         if found.ttl < 0 or found.granted_ttl:  # a real lease does not know the deadline
             passed = at + 1
         else:
             alive = at
-    overdue = set(suspects[:passed])
+    overdue.update(suspects[:passed])
     return [pair for pair in pairs if pair.lease not in overdue]
 
 

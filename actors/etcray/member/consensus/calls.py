@@ -72,12 +72,14 @@ from etcray_storage.protocol.commands import (
     decode_batch,
     encode_auth,
     encode_batch,
+    encode_lead_batch,
     encode_payload,
     inner_kinds,
     is_reconfiguration,
     read_by,
 )
 from etcray_storage.protocol.types import NOBODY, EntryKind, Index, MemberId, Term
+from etcray_storage.protocol.versions import CLOCK_LEADS
 
 TRANSFER_BEFORE_STOP_SECONDS: Final = 1.0
 """How long a stopping leader waits for a successor."""
@@ -287,7 +289,10 @@ class Calls:
         new = [proposal for proposal in proposals if not proposal.waiter.is_in_log]
         if not new:
             return
-        payload = encode_payload(Payload(self._time(), [proposal.encoded for proposal in new]))
+        batches, lead_ms = [proposal.encoded for proposal in new], self._time.lead_ms()
+        if lead_ms and kind == EntryKind.COMMANDS and self._applier.machine.cluster_version >= CLOCK_LEADS:
+            batches.insert(0, encode_lead_batch(lead_ms))
+        payload = encode_payload(Payload(self._time(), batches))
         try:
             self._driver.propose(payload, kind=kind, inline=True)
         except (NotLeaderError, ProposalDroppedError) as error:
