@@ -39,6 +39,9 @@ from etcray_storage.lineage import Lineage
 from etcray_storage.query.views import exported
 
 FORMAT: Final = 1
+MASKED_FORMAT: Final = 2
+"""An export gets this number with its first masked Secret. A reader of format 1 would take the masked values
+for erased ones, and drop `has_masked_secrets`."""
 DATABASE: Final = "_history.duckdb"
 STATE: Final = "_export.json"
 TEMPORARY: Final = ".etcray-export.incomplete"
@@ -92,7 +95,7 @@ class ExportDirectory:
             self.state = State()
         except msgspec.DecodeError as error:
             raise other_content(path / STATE) from error
-        if self.state.format != FORMAT:
+        if self.state.format not in (FORMAT, MASKED_FORMAT):
             raise CommandFailedError(f"{path} is an export of format {self.state.format}: upgrade etcray")
 
     def _found(self) -> Iterator[RowsFile]:
@@ -143,6 +146,7 @@ class ExportDirectory:
         self._replace(path, lambda new: parquet.write_table(rows, new, ROW_GROUP_ROWS, compression="zstd"))
 
     def save_state(self) -> None:
+        self.state.format = MASKED_FORMAT if self.state.has_masked_secrets else FORMAT
         self._replace(self.path / STATE, lambda new: new.write_bytes(msgspec.json.encode(self.state)))
 
     def save_database(self, contents: exported.Contents) -> None:
