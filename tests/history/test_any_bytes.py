@@ -95,7 +95,7 @@ def test_generated_keys_and_values_fail_nothing(tmp_path, seed):
 def test_a_line_of_the_log_is_utf_8_whatever_an_object_holds(full):
     rng, display = Random(1), Display(full=full, show_secrets=False)
     for _ in range(3_000):
-        old, new = display.pair(odd_object(rng), odd_object(rng))
+        old, new = display.pair(b"/registry/secrets/a/b", odd_object(rng), odd_object(rng))
         line = shown_value(new, full=full) + changed_fields(old, new, full=full)
         assert not any("\ud800" <= character <= "\udfff" for character in line), (old, new)
 

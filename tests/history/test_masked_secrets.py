@@ -60,6 +60,8 @@ def write_secrets(kv, rng):
         changes.append((key, rng.choice([None, b"", b'{"plain": 1}'])))
     for key, value in rng.sample(changes, len(changes)):
         kv.delete(key) if value is None else kv.put(key, value)
+    kv.put("/replaced/db", secret({"password": "hunter3"}, is_protobuf=False))
+    kv.put("/replaced/db", "text")
     kv.put("/secrets/plain", '{"kind": "Open"}')
 
 
@@ -165,7 +167,8 @@ def test_an_export_says_that_it_is_masked(served, tmp_path):
     assert "lacks the values of Kubernetes Secrets" in run(served, "history", "export", masked).stderr
     assert not run(served, "history", "export", shown, "--show-secrets").stderr.count("Warning")
     for directory, is_masked in ((masked, True), (shown, False)):
-        assert json.loads((directory / STATE).read_text())["has_masked_secrets"] == is_masked
+        state = json.loads((directory / STATE).read_text())
+        assert (state["format"], state["has_masked_secrets"]) == (2 if is_masked else 1, is_masked)
         rows = [parquet.read_table(path).to_pylist() for path in directory.glob("*.parquet")]
         assert reveals(rows) != is_masked
     with duckdb.connect(masked / DATABASE, read_only=True) as connection:
@@ -175,6 +178,22 @@ def test_an_export_says_that_it_is_masked(served, tmp_path):
         run(served, "history", "export", masked, "--show-secrets")
     with pytest.warns(RuntimeWarning, match="show_secrets=True"), served.kv.duckdb() as connection:
         assert not reveals(connection.sql("SELECT value, value_json FROM history").fetchall())
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("log", "/registry/secrets/shop/cbor", "--values"),
+        ("log", "/", "--prefix", "--values"),
+        ("log", "/", "--prefix", "--values", "--since=1", "--show=all"),
+        ("diff", "1"),
+    ],
+)
+def test_log_and_diff_mask_what_sql_masks(served, command):
+    masked = run(served, *command)
+    assert (masked.exit_code, "***" in masked.output, reveals(masked.output)) == (0, True, False)
+    assert SECRETS_MASKED not in masked.output
+    assert reveals(run(served, *command, "--show-secrets").output)
 
 
 def test_commands_mask_what_they_print_and_write_back_real_values(served):

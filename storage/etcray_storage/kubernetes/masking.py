@@ -21,7 +21,7 @@ PUBLIC_PATH: Final = re.compile(r"(apiVersion|kind|metadata|type|immutable)($|[.
 
 
 def is_secret(key: bytes, value: bytes | None) -> bool:
-    """Whether `etcray log` lists this value as a Secret. One that cannot be decoded is known by its key."""
+    """Whether SQL and the commands mask this value. One that cannot be decoded is known by its key."""
     if not value or not (b"Secret" in value or b"/secrets/" in key):
         return False
     return is_secret_identity(digest(key, value).identity)
@@ -38,10 +38,18 @@ def masked_object(value: bytes, other: bytes | None, if_changed: str) -> str | N
     return _masked(secret, _secret(other), if_changed).decode() if secret else None
 
 
-def masked_pair(old: bytes | None, new: bytes | None) -> tuple[bytes | None, bytes | None]:
-    """Replace each Secret by JSON with masks. These differ where the values do. Other values stay."""
-    before, after = _secret(old), _secret(new)
-    return _masked(before, after, BEFORE) if before else old, _masked(after, before, AFTER) if after else new
+def masked_pair(key: bytes, old: bytes | None, new: bytes | None) -> tuple[bytes | None, bytes | None]:
+    """Two versions of a key, with masks for Secrets and for stored manifests of them. The masks differ where
+    the values do. Other values stay."""
+    return _masked_value(key, old, new, BEFORE), _masked_value(key, new, old, AFTER)
+
+
+def _masked_value(key: bytes, value: bytes | None, other: bytes | None, if_changed: str) -> bytes | None:
+    if secret := _secret(value):
+        return _masked(secret, _secret(other), if_changed)
+    if is_secret(key, value):
+        return (MASK if other in (None, value) else if_changed).encode()
+    return value
 
 
 def _secret(value: bytes | None) -> dict[str, Any]:

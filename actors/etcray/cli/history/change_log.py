@@ -23,6 +23,7 @@ from etcray.support.terminal import say
 from etcray_storage.lineage import ALL_REVISIONS, Lineage
 from etcray_storage.protocol.limits import MIB
 from etcray_storage.query.changes.field_changes import Field, masked_field
+from etcray_storage.query.result_types import SECRETS_MASKED
 from etcray_storage.query.views.change_log import CATEGORIES
 
 TIMELINE_BYTES_MAX: Final = 256 * MIB
@@ -59,8 +60,8 @@ class Timeline:
         more, rows = None, result.arrow().to_pylist()
         if not self.revision:
             self.revision, self.lineage = result.revision, result.lineage
-            if result.warning:
-                self.warnings.append(result.warning)
+            if warning := result.warning.removesuffix(SECRETS_MASKED).removesuffix("; "):  # masks are visible
+                self.warnings.append(warning)
         self.changes[:0] = [row for row in rows if row["entry"] == "change"]
         for row in rows:
             match row["entry"]:
@@ -96,7 +97,8 @@ def log(
     """Raises OptionsError or EtcrayError."""
     given = {**selection(subject, filters, display), "since": span[0], "until": span[1], "newest": limit}
     with at.client() as client:
-        found = search(client, given, QueryOptions(stale, ROWS_MAX, client.timeout, show_secrets=True))
+        options = QueryOptions(stale, ROWS_MAX, client.timeout, show_secrets=display.show_secrets or at.json)
+        found = search(client, given, options)
     found.warnings += subject.warnings
     is_future = any(isinstance(one, int) and one > found.revision for one in span)
     if found.unknown and (is_future or not found.changes):
@@ -171,7 +173,7 @@ def entry_lines(row: Mapping[str, Any], display: Display) -> Iterator[str]:
     by = f"  by {row['manager']}" if row["manager"] else "  (manager unknown)" if row["full_kind"] else ""
     yield f"{row['mod_revision']:>8}  {moment}{late}  {row['action']}  {what}{by}"
     fields = [Field(**field) for field in row["fields"]]
-    if row["full_kind"] == "Secret" and not display.show_secrets:
+    if row["full_kind"] == "Secret" and not display.show_secrets:  # a history of 0.3 masks nothing
         fields = [masked_field(field) for field in fields]
     for field in fields:
         yield from (_INDENT + line for line in field_lines(field))

@@ -62,7 +62,9 @@ def follow(
         say(f"Warning: {warning}", sys.stderr)
     with interruptible(is_endless=True), at.client() as client:
         if subject.objects or any(filters):
-            for found in _timelines(client, change_log.selection(subject, filters, display), since, limit):
+            selection = change_log.selection(subject, filters, display)
+            options = QueryOptions(False, ROWS_MAX, client.timeout, display.show_secrets or at.json)
+            for found in _timelines(client, selection, options, since, limit):
                 _print_timeline(found, at, display)
         else:
             for change in _changes(client, subject.key or b"", since, limit):
@@ -70,10 +72,9 @@ def follow(
 
 
 def _timelines(
-    client: Client, selection: dict[str, Any], since: Moment | None, limit: int
+    client: Client, selection: dict[str, Any], options: QueryOptions, since: Moment | None, limit: int
 ) -> Iterator[change_log.Timeline]:
     """Yield the timeline so far, and then each addition to it."""
-    options = QueryOptions(False, ROWS_MAX, client.timeout, show_secrets=True)
     found = change_log.search(client, {**selection, "since": since, "newest": limit}, options)
     if found.unknown:
         raise OptionsError("\n".join(found.unknown + found.warnings))
@@ -183,7 +184,7 @@ def _print(change: Change, at: ClientOptions, display: Display) -> None:
         row["previous_mod_revision"] = change.previous_revision or None
         print_json({**log_json(row), "ends_revision": change.ends_revision})
     else:
-        previous, row["value"] = display.pair(change.previous_value, change.value)
+        previous, row["value"] = display.pair(change.key, change.previous_value, change.value)
         line = log_line(row, with_key=True, full=display.full)
         if change.previous_revision:
             line += changed_fields(previous, row["value"], full=display.full) or (

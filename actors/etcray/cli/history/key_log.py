@@ -59,9 +59,9 @@ class Display(NamedTuple):
     full: bool
     show_secrets: bool
 
-    def pair(self, old: bytes | None, new: bytes | None) -> tuple[bytes | None, bytes | None]:
+    def pair(self, key: bytes, old: bytes | None, new: bytes | None) -> tuple[bytes | None, bytes | None]:
         """Two versions of a key, as far as they may be shown."""
-        return (old, new) if self.show_secrets else masked_pair(old, new)
+        return (old, new) if self.show_secrets else masked_pair(key, old, new)
 
 
 def log(subject: Subject, at: ClientOptions, display: Display, *, limit: int, stale: bool) -> None:
@@ -83,7 +83,7 @@ def log(subject: Subject, at: ClientOptions, display: Display, *, limit: int, st
         for rows in pages:
             notes = {} if subject.is_prefix or display.full else _kubernetes_notes(rows, queries, display)
             for row in rows:
-                _, row["value"] = display.pair(None, row["value"])
+                _, row["value"] = display.pair(row["key"], None, row["value"])
                 line = log_line(row, with_key=subject.is_prefix, full=display.full)
                 say(line + notes.get(row["mod_revision"], ""))
 
@@ -135,7 +135,7 @@ def _print_diff(rows: Iterable[Row], *, stat: bool, show_secrets: bool) -> Count
             say(_diff_head(row))
             continue
         if not show_secrets:
-            row["old_value"], row["new_value"] = masked_pair(row["old_value"], row["new_value"])
+            row["old_value"], row["new_value"] = masked_pair(row["key"], row["old_value"], row["new_value"])
         for line in _diff_lines(row):
             say(line)
     return counts
@@ -171,7 +171,8 @@ def _kubernetes_notes(rows: list[Row], queries: Queries, display: Display) -> di
     for revision, manager, old, new in found:
         notes[revision] = f"  by {manager}" if manager else ""
         if old and new:
-            notes[revision] += changed_fields(*display.pair(old.encode(), new.encode()), full=False)
+            shown = display.pair(rows[0]["key"], old.encode(), new.encode())
+            notes[revision] += changed_fields(*shown, full=False)
     return notes
 
 
