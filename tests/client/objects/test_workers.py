@@ -129,12 +129,13 @@ def test_a_call_that_hangs_keeps_its_slot_and_all_that_hang_end_the_worker(timed
     assert [queue.status(one).state for one in ids] == ["failed", "done", "failed", "waiting"]
 
 
-def test_the_rate_is_shared_and_holds_no_item_back(timed):
+def test_the_rate_is_shared_and_holds_no_item_back(timed, caplog):
     queue, starts = timed.queue("q", max_attempts=1), []
     queue.put_many(range(12))
     first, second = (Worker(queue, starts.append, concurrency=4, rate=3, per=600) for _ in range(2))
     with first, second:
         wait_for(lambda: len(starts) == 3 and (queue.stats().ready, queue.stats().active) == (9, 0))
+        wait_for(lambda: "its rate of 3 in 600 s is used up" in caplog.text)
     assert (len(starts), queue.stats().dead) == (3, 0)
     queue = timed.queue("faster")
     queue.put_many(range(9))
