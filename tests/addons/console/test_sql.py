@@ -86,6 +86,17 @@ def test_a_hundred_thousand_rows_are_scrolled_through(page: Page) -> None:
     page.wait("document.querySelector('.chart polyline')?.getAttribute('points').length > 1000")
 
 
+def test_secrets_are_masked_until_the_box_is_checked(page: Page, cluster: ServedCluster) -> None:
+    with Client(cluster.address) as kv:
+        kv.put("/registry/secrets/shop/db", "hunter2")
+    ask(page, "SELECT coalesce(value_text, 'masked') FROM kv WHERE key_text = '/registry/secrets/shop/db'")
+    page.wait_for_text("Kubernetes Secrets are masked")
+    assert "hunter2" not in page.run("document.body.innerText")
+    page.click("input[name=secrets]")
+    page.click("button", "Run")
+    page.wait_for_text("hunter2", ".grid")
+
+
 def test_a_slow_query_is_cancelled(page: Page) -> None:
     ask(page, ENDLESS)
     page.click("button", "Cancel")
