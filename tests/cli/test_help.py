@@ -8,10 +8,11 @@ import typer
 from msgspec.structs import replace
 from typer.testing import CliRunner
 
-from etcray.cli.cluster.screen import LineScreen, condition_line
+from etcray.cli.cluster.screen import LineScreen
 from etcray.cli.main import app
 from etcray.cli.summaries import GROUPS
 from etcray.health import kinds
+from etcray.health.diagnosis import diagnose
 from etcray.health.supervised import conclude
 from etcray.protocol.tuning import WRITTEN_WARNING, Durability
 from tests.cli.test_running_clusters import STATUS
@@ -32,5 +33,5 @@ def test_a_detached_start_shows_progress_and_warnings_but_not_the_status():
     status = replace(STATUS, tuning=replace(STATUS.tuning, durability=Durability.WRITTEN))
     screen.show(status := conclude(status, [kinds.NO_LEADER.found()]))
     shown = [line.partition(" ")[2] for line in forwarded]
-    assert shown == ["starting Ray", condition_line(status.conditions[0]), WRITTEN_WARNING]
+    assert shown == ["starting Ray", *diagnose(status.conditions).summary, WRITTEN_WARNING]
     assert set(forwarded) < set(log.getvalue().splitlines())

@@ -254,7 +254,8 @@ def delays(head_seconds, loop_seconds):
     return lambda cluster: setattr(cluster, "delays", (head_seconds, loop_seconds))
 
 
-NOT_READY = "is not ready"
+NO_QUORUM = "does not serve here, because no quorum answers"
+NO_GATEWAY = "does not serve at some or all of its endpoints"
 DOWN = "MemberDown QuorumAtRisk"
 CHANGING = "MembershipChanging"
 NO_SQL = "serves keys, but SQL and backups are down"
@@ -267,9 +268,9 @@ FAILURES = (
     Failure("A process dies", "restarted", lambda c: setattr(c.victim, "is_alive", False), 8, ""),
     Failure("A process dies", "gateway", lambda c: end_process(c, Gateway), 4, "GatewayDown"),
     Failure("A process dies", "all gateways", lambda c: end_all(c, Gateway), 4, "NoGateway GatewayDown",
-            "serving", NOT_READY),
+            "serving", NO_GATEWAY),
     Failure("A machine is sick", "hung gateways", hang_gateways, 8, "NoGateway GatewayDown", "serving",
-            NOT_READY),
+            NO_GATEWAY),
     Failure("Out of memory", "killed again and again", crash_repeatedly, 0, "CrashLoop", "healing"),
     Failure("A machine fails", "silent", lambda c: setattr(c.victim.host, "is_paused", True), 12,
             f"{DOWN} GatewayDown", "healing", host=victim, info=CHANGING),
@@ -282,16 +283,16 @@ FAILURES = (
             info="MemberSlow"),
     Failure("A machine fails", "no node for a successor",
             lambda c: (c.change_spec(placement=Placement(members_on=("none",))), halt(c, c.victim)), 45,
-            f"MemberNotReplaced {DOWN}", "healing", host=victim, info=CHANGING),
+            f"HostDown MemberNotReplaced {DOWN}", "healing", host=victim, info=CHANGING),
     Failure("The network is cut", "one host", lambda c: c.world.partition(c.other.host, c.world.hosts, 99),
-            15, f"{DOWN} HistoryCopiesMissing", "healing", info=CHANGING),
+            15, f"HostDown {DOWN} HistoryCopiesMissing", "healing", info=CHANGING),
     Failure("Loss of quorum", "machines end", lambda c: halt(c, c.victim, c.other), 4,
-            "NoQuorum MemberDown HistoryCopiesMissing", "serving", NOT_READY),
+            "NoQuorum HostDown MemberDown HistoryCopiesMissing", "serving", NO_QUORUM),
     Failure("Loss of quorum", "machines are silent",
             lambda c: [setattr(one.host, "is_paused", True) for one in (c.victim, c.other)], 14,
-            "NoQuorum MemberDown GatewayDown HistoryCopiesMissing", "serving", NOT_READY),
+            "NoQuorum MemberDown GatewayDown HistoryCopiesMissing", "serving", NO_QUORUM),
     Failure("Loss of quorum", "the leader is among the silent", silence_leader_and_follower, 14,
-            "NoQuorum MemberDown GatewayDown HistoryCopiesMissing", "serving", NOT_READY, info=CHANGING),
+            "NoQuorum MemberDown GatewayDown HistoryCopiesMissing", "serving", NO_QUORUM, info=CHANGING),
     Failure("The Ray head fails", "silent head", delays(6, 0), 0, "RayHeadDown", "healing"),
     Failure("The Ray head fails", "blocked supervisor", delays(40, 40), 0, "RayHeadDown SupervisorStalled",
             "healing backups", "is in an unknown state"),
@@ -308,7 +309,7 @@ FAILURES = (
             "healing backups", NO_SQL),
     Failure("Dropped connections", "one link", lambda c: cut(c, followers(c)), 9, "LinkBroken", "healing"),
     Failure("Dropped connections", "all links", lambda c: cut(c, c.world.running(Member)), 9,
-            "NoLeader LinkBroken", "serving", NOT_READY),
+            "NoLeader LinkBroken", "serving", "does not serve"),
     Failure("A gateway cannot reach the leader", "one",
             lambda c: c.report(Gateway, c.world.running(Gateway)[0], leader_silence_seconds=9), 3,
             "GatewayCutOff"),

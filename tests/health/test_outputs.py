@@ -18,7 +18,6 @@ import typer
 from msgspec.structs import replace
 from typer.testing import CliRunner
 
-from etcray.cli.cluster.screen import condition_line
 from etcray.cli.cluster.status import conditions_at
 from etcray.cli.main import app
 from etcray.client import Client
@@ -27,6 +26,7 @@ from etcray.gateway.metrics.of_gateway import add_conditions
 from etcray.gateway.metrics.of_queues import QueueCounts, add_queues
 from etcray.gateway.metrics.text import Page
 from etcray.health import kinds
+from etcray.health.diagnosis import diagnose, explain
 from etcray.protocol.status import encode_status
 from etcray.supervisor.ray_metrics import samples
 from etcray_storage.machine.alarms import SUPERSEDED
@@ -136,7 +136,9 @@ def test_every_output_says_the_same(failure, served, monkeypatch):
     with Client(served.address) as client:
         assert conditions_at(client) == conditions, "what `etcray top` shows"
     in_ray = [one.labels for one in samples(status, []) if one.metric == "etcray_condition"]
-    assert [(name, severity, subject, host) for subject, host, name, severity in in_ray] == wanted
+    assert [(name, severity, subject, host) for subject, host, name, severity, _ in in_ray] == wanted
+    assert [labels[-1] for labels in in_ray] == [one.cause for one in conditions]
+    assert console["diagnosis"]["step"] == diagnose(conditions).step
 
 
 def exit_code(failure, required):
@@ -150,9 +152,11 @@ def check_command(failure, status):
     code, text = run()
     headline, *lines = text.splitlines()
     assert (code, f") {failure.state}" in headline) == (exit_code(failure, ""), True)
-    assert re.findall(r"worst condition: (\w+)", headline) == failure.conditions.split()[:1]
+    assert [line[:5] for line in lines[:2]] == ["cause", "next:"] or not failure.conditions
     assert "NoQuorum" not in failure.conditions or "; no leader" in headline
-    assert lines[: len(status.conditions)] == [condition_line(one) for one in status.conditions]
+    diagnosis = diagnose(status.conditions).lines()
+    assert lines[: len(diagnosis)] == diagnosis
+    assert "; no leader" not in headline or not re.search(r"(?m)^\S+ +[0-9a-f]+ +leader ", text)
     for required in ("healthy", "healing", "backups"):
         assert run(f"--require={required}")[0] == exit_code(failure, required), required
 
@@ -185,7 +189,7 @@ def test_without_the_supervisor_the_outputs_agree_and_name_what_is_unknown(
     with alarm(served, kind):
         code, text = run(f"--endpoints={served.address}", "--require=healthy")
         assert code == 4
-        assert re.match(rf"cluster test {state} at .*; worst condition: {worst}\n", text)
+        assert re.match(rf"cluster test {state} at .*\ncause: .* \({worst}\b", text)
         wanted = as_seen(json.loads(run(f"--endpoints={served.address}", "--json")[1])["conditions"])
         assert {worst, "SupervisorDown", "Unknown"} <= {name for name, *_ in wanted}
         assert in_metrics(served.get("/metrics")[1]) == (wanted, 0)
@@ -218,6 +222,10 @@ def test_the_alert_rules_fire_for_each_condition_that_needs_a_person(tmp_path):
         found = [kind.name for kind in kinds.KINDS.values() if kind.severity == severity]
         return [{"name": name, "subject": "s", "host": "h"} for name in found]
 
+    page = Page()
+    outage = [kinds.HOST_DOWN, kinds.MEMBER_DOWN, kinds.NO_QUORUM, kinds.NO_GATEWAY, kinds.HISTORY_DOWN]
+    add_conditions(page, explain(kind.found(subject="s", host="h") for kind in outage))
+    of_outage = re.findall(r"(?m)^(etcray_condition\{.*\}) 1$", page.encode().decode())
     up = ['up{job="etcray-conditions",cluster="c"}']
     cases = [
         case(
@@ -226,6 +234,12 @@ def test_the_alert_rules_fire_for_each_condition_that_needs_a_person(tmp_path):
             EtcrayCritical=of("critical"),
             EtcrayWarning=of("warning"),
             EtcrayUnreachable=[],
+        ),
+        case(
+            of_outage,
+            "1x9",
+            EtcrayCritical=[{"name": "NoQuorum", "subject": "s", "host": "h"}],
+            EtcrayWarning=[{"name": "HostDown", "subject": "s", "host": "h"}],
         ),
         case(up, "0x9", EtcrayUnreachable=[{"cluster": "c"}], EtcrayCritical=[]),
         case([], "", EtcrayUnreachable=[{"job": "etcray-conditions"}]),

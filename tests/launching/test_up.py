@@ -83,7 +83,7 @@ def test_systemd_hears_ready_each_change_and_stopping(run, monkeypatch, capsys):
         run(Scripted(STATUS, LEADERLESS, LEADERLESS, ClusterNotFoundError()))
         assert [systemd.recv(1000, socket.MSG_DONTWAIT) for _ in range(3)] == [
             b"READY=1\nSTATUS=cluster jobs (1) is ready; member1 leads",
-            b"STATUS=cluster jobs (1) is not ready; no leader; worst condition: NoLeader",
+            b"STATUS=cluster jobs (1) does not serve; no leader",
             b"STOPPING=1",
         ]
     assert "NOTIFY_SOCKET" not in os.environ

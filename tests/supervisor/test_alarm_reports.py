@@ -141,11 +141,12 @@ def test_a_cluster_that_refuses_writes_is_not_called_ready() -> None:
         return conclude(cluster_status(*report_alarms(full)), of_alarms(full))
 
     refusing, well = with_free(MIB), cluster_status()
-    assert headline(refusing) == "cluster c (1) refuses puts; no leader; worst condition: NoSpace on box"
+    assert headline(refusing) == "cluster c (1) refuses puts; no leader"
     assert headline(well) == "cluster c (1) is ready; no leader"
     line = f"critical: NoSpace on box: {refusing.alarms[0].advice}"
     assert "member1 has 1 MiB left on box:/data/1" in line
-    assert describe(refusing, "")[1] == line
+    cause = "cause: member1 has 1 MiB left on box:/data/1 (NoSpace on box)"
+    assert describe(refusing, "")[1:3] == [cause, f"next: {refusing.conditions[0].advice}"]
     assert changes(well, refusing) == [headline(refusing), line]
     assert changes(refusing, well) == [headline(well), "resolved: NoSpace member1"]
     assert changes(refusing, with_free(0)) == []

@@ -11,6 +11,9 @@ decide nothing themselves. So do the older fields of the status, such as `ready`
     matching      each follower's match index and lag, for both
     starting      replaces the alarms that only mean that an answer has not come yet
     timeline      adds since when each condition holds
+    causes        which kind of condition explains which
+    advice        which advice fits which state
+    diagnosis     what an operator reads first: whether the store serves, the root cause, and one next step
 
 All of it is pure. What an observer cannot check is the condition `Unknown`.
 
@@ -19,5 +22,7 @@ Adding a condition
 1. Put the fact into the status that its actor reports, with a default.
 2. Declare the kind in `kinds`, and yield it from the rule for that actor: `rules.of_members`,
    `rules.of_copy`, or one in `supervised` if only the supervisor can know it.
-3. Add a row to `tests/health/failures.py`, and run `python -m tests.manual`.
+3. If another condition can explain it, add it to `causes`. If its advice stops a member or needs a quorum,
+   add it to `advice`.
+4. Add a row to `tests/health/failures.py`, and run `python -m tests.manual`.
 """

@@ -49,7 +49,7 @@ EXPLAINED_BY: Final[dict[Kind, tuple[tuple[Kind, Relation], ...]]] = {
     kinds.LINK_BROKEN: (_HOST, _PEERS),
     kinds.NO_QUORUM: (_MEMBERS,),
     kinds.NO_LEADER: (_MEMBERS, (kinds.MEMBER_STALLED, _anywhere), (kinds.LINK_BROKEN, _anywhere)),
-    kinds.QUORUM_AT_RISK: (_PEERS,),
+    kinds.QUORUM_AT_RISK: (_MEMBERS,),
     kinds.MEMBER_NOT_REPLACED: ((kinds.MEMBER_DOWN, _of_its_subject),),
     kinds.MEMBERSHIP_CHANGING: (*_NO_CONSENSUS, _MEMBERS),
     kinds.VOTERS_MISSING: (*_NO_CONSENSUS, _MEMBERS),
@@ -58,7 +58,7 @@ EXPLAINED_BY: Final[dict[Kind, tuple[tuple[Kind, Relation], ...]]] = {
     kinds.NO_GATEWAY: (*_NO_CONSENSUS, (kinds.GATEWAY_DOWN, _anywhere), (kinds.GATEWAY_CUT_OFF, _anywhere)),
     kinds.HISTORY_DOWN: (*_NO_CONSENSUS, _HOST),
     kinds.HISTORY_COPIES_MISSING: (_HOST, *_NO_CONSENSUS),
-    kinds.HISTORY_NOT_RECORDING: (_HOST, *_NO_CONSENSUS, _PEERS),
+    kinds.HISTORY_NOT_RECORDING: (_HOST, *_NO_CONSENSUS),
     kinds.AUDIT_LOG_FAILING: (_HOST, (kinds.HISTORY_DOWN, _anywhere)),
     kinds.BACKUP_FAILING: ((kinds.SUPERSEDED, _anywhere), *_NO_CONSENSUS),
     kinds.BACKUP_OVERDUE: (_HOST, *_NO_CONSENSUS, (kinds.BACKUP_FAILING, _anywhere)),
@@ -66,6 +66,7 @@ EXPLAINED_BY: Final[dict[Kind, tuple[tuple[Kind, Relation], ...]]] = {
     kinds.FOLLOW_BEHIND: (_HOST, *_NO_CONSENSUS),
     kinds.COMPACTION_OVERDUE: _NO_CONSENSUS,
     kinds.CLUSTER_VERSION_PENDING: _NO_CONSENSUS,
+    kinds.SUPERVISOR_DOWN: ((kinds.RAY_HEAD_DOWN, _anywhere),),
     kinds.SUPERVISOR_STALLED: ((kinds.RAY_HEAD_DOWN, _anywhere),),
 }
 """For each kind, its possible causes. The first that holds counts. No kind may lead back to itself."""

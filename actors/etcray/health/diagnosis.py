@@ -1,8 +1,8 @@
 # etcray: pure
 """Turns a list of conditions into what an operator reads: whether the store serves, why, and one next step.
 
-The reader works out the causes itself, and does not rely on `Condition.cause`. So it may add conditions of its
-own to a list, and the list may come from another release.
+The reader works out the causes itself, and does not rely on `Condition.cause`. So it may add conditions of
+its own to a list, and the list may come from another release.
 """
 
 from __future__ import annotations
@@ -120,15 +120,17 @@ def diagnose(found: Iterable[Condition], *, is_observed: bool = True) -> Diagnos
 
 
 def _first_causes(conditions: tuple[Condition, ...]) -> tuple[Condition, ...]:
-    """The root causes of the worst condition, or of the one that its advice waits for. Of hosts that are
-    down, all are named."""
+    """The root causes of the worst condition, or of the one that its advice waits for. Others of the same kind and
+    with the same advice are named with them."""
     if not conditions or not conditions[0].needs_person:
         return ()
     roots = causes.roots_of(conditions[0], conditions)
     if awaited := advice.awaited_by(roots[0], conditions):
         roots = causes.roots_of(awaited[0], conditions)
-    hosts = kinds.HOST_DOWN.among(conditions) if conditions[0].name == kinds.HOST_DOWN.name else []
-    return kinds.worst_first([*roots, *hosts])
+    if roots != conditions[:1]:
+        return roots
+    alike = roots[0].name, roots[0].severity, roots[0].advice, ""
+    return tuple(one for one in conditions if (one.name, one.severity, one.advice, one.cause) == alike)
 
 
 def condition_line(condition: Condition) -> str:

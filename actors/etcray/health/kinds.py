@@ -86,7 +86,7 @@ NO_QUORUM: Final = Kind(
     "still serve. If Ray has ended a node, `ray start` on that machine may be all that is needed. Only if "
     'their disks are lost, see "Loss of quorum" in failures.md',
     (HEALING,),
-    state="does not serve, because it has no quorum",
+    state="does not serve here, because no quorum answers",
 )
 NO_LEADER: Final = Kind(
     "NoLeader",
@@ -225,7 +225,7 @@ QUORUM_AT_RISK: Final = Kind(
     "QuorumAtRisk",
     WARNING,
     "one more failure would cost the quorum",
-    "Bring back any missing member, and add Ray nodes if members share one",
+    "If this lasts, give the cluster three or more voters, each on a machine of its own",
     (HEALING,),
 )
 LINK_BROKEN: Final = Kind(

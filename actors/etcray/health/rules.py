@@ -3,9 +3,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from statistics import median_low
 from typing import Final
+
+from msgspec.structs import replace
 
 from etcray.health import kinds
 from etcray.health.alarms import of_alarms, of_memory, of_space
@@ -32,7 +34,7 @@ def of_answers(members: Sequence[MemberStatus], copies: Mapping[str, HistoryStat
     yield from of_clocks(members)
     yield from of_erasures(members)
     for directory, status in copies.items():
-        yield from of_copy(directory.rpartition("/")[2], status)
+        yield from of_copy(directory.rpartition("/")[2], status, members)
     yield from of_secrets(members, [one.follow for one in copies.values() if one.follow is not None])
 
 
@@ -98,11 +100,11 @@ def of_clocks(members: Sequence[MemberStatus]) -> Iterator[Condition]:
             yield kinds.CLOCK_WRONG.found(message, one.name, one.host)
 
 
-def of_copy(name: str, status: HistoryStatus) -> Iterator[Condition]:
+def of_copy(name: str, status: HistoryStatus, members: Sequence[MemberStatus] = ()) -> Iterator[Condition]:
     """The jobs that every copy of the history has."""
     if status.problem not in ("", status.retention_problem, status.sync_problem):
         yield kinds.HISTORY_NOT_RECORDING.found(
-            f"{name} is not recording: {status.problem}", name, status.host
+            f"{name} is not recording: {with_names(status.problem, members)}", name, status.host
         )
     if status.retention_problem:
         yield kinds.RETENTION_FAILING.found(f"{name}: {status.retention_problem}", name, status.host)
@@ -148,6 +150,19 @@ def of_secrets(members: Sequence[MemberStatus], sources: Sequence[SourceStatus])
             f"this copy serves the Kubernetes Secrets under {prefix} without authentication",
             advice=f"Enable authentication, or make a new copy with --follow-drop-values {word}",
         )
+
+
+def unknown_backups(reason: str) -> Condition:
+    found = kinds.UNKNOWN.found(f"whether backups are made is unknown: {reason}", "backups")
+    return replace(found, advice="", degrades=(kinds.BACKUPS,))
+
+
+def with_names(text: str, members: Iterable[MemberStatus]) -> str:
+    """The history knows the members only by their IDs, and begins a problem with one."""
+    for listed in (listed for status in members for listed in status.members if listed.name):
+        if text.startswith(prefix := f"member {listed.id:x} "):
+            return f"{listed.name} {text.removeprefix(prefix)}"
+    return text
 
 
 def without_history() -> Condition:

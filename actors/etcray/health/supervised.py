@@ -10,18 +10,21 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from etcray.health import kinds, rules
+from etcray.health.diagnosis import explain
 from etcray.health.kinds import Kind
 from etcray.protocol.conditions import Condition
 from etcray.protocol.gateway import GatewayStatus
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import MemberStatus
-from etcray.protocol.status import ActorReport, ClusterStatus, GatewayReport
+from etcray.protocol.status import SILENT_SECONDS, ActorReport, ClusterStatus, GatewayReport, MemberReport
 from etcray_storage.protocol.types import NOBODY
 
-SILENT_SECONDS: Final = 5.0
-"""An actor that leaves a poll unanswered for this long counts as down."""
 STALLED_SECONDS: Final = 15.0
 BEHIND_ENTRIES: Final = 10_000
+_MISSING_ACTORS: Final = tuple(
+    kind.name
+    for kind in (kinds.MEMBER_DOWN, kinds.GATEWAY_DOWN, kinds.HISTORY_DOWN, kinds.HISTORY_COPIES_MISSING)
+)
 
 
 class Copies(NamedTuple):
@@ -56,6 +59,8 @@ class Observations:
     """The voters are None until the member list is known."""
     is_reconnecting: bool = False
     """The supervisor was cut off from members that may well have a leader."""
+    are_settings_known: bool = True
+    """The stored settings have been read from the members, which takes a quorum."""
     copies: Copies = field(default_factory=Copies)
     unreplaced: Sequence[str] = ()
     """The lost voters that have no successor."""
@@ -83,13 +88,22 @@ def assess(status: ClusterStatus, seen: Observations) -> list[Condition]:
         *_of_configuration(status, seen),
         *seen.on_nodes,
     ]
+    if not seen.are_settings_known:
+        unknown = replace(rules.unknown_backups("the stored settings were not read yet"), severity=kinds.INFO)
+        found = [unknown if one.name == kinds.NO_BACKUPS_SCHEDULED.name else one for one in found]
     names = seen.host_names
     return [replace(one, host=names.get(one.host, one.host)) for one in _with_hosts(status, found)]
 
 
+def of_hosts(silent: Iterable[str], found: Sequence[Condition]) -> list[Condition]:
+    """Of the hosts that do not answer, those that the cluster misses."""
+    missed = {one.host for one in found if one.name in _MISSING_ACTORS}
+    return [rules.host_down(host) for host in sorted(missed.intersection(silent))]
+
+
 def conclude(status: ClusterStatus, found: Iterable[Condition]) -> ClusterStatus:
     """Return the status with these conditions. Its warning fields are derived from them."""
-    conditions = kinds.worst_first(found)
+    conditions = explain(found)
 
     def first(*wanted: Kind) -> Condition | None:
         return next((condition for kind in wanted for condition in kind.among(conditions)), None)
@@ -104,11 +118,14 @@ def conclude(status: ClusterStatus, found: Iterable[Condition]) -> ClusterStatus
         kinds.SPEC_NOT_SAVED,
         kinds.DRAINS_UNDETECTED,
     )
+    # Silent members still count with their last status, which may name a leader.
+    has_quorum = first(kinds.NO_QUORUM) is None
+    is_led = has_quorum and first(kinds.NO_LEADER) is None
     return replace(
         status,
         conditions=conditions,
-        # Silent members still count with their last status, which may name a leader.
-        leader=status.leader if first(kinds.NO_QUORUM) is None else NOBODY,
+        leader=status.leader if has_quorum else NOBODY,
+        members=tuple(_with_known_role(member, is_led=is_led) for member in status.members),
         serving=status.serving and first(kinds.NO_QUORUM, kinds.STARTING) is None,
         ready=kinds.is_ready(conditions),
         warning="" if soon is None else soon.text,
@@ -118,6 +135,11 @@ def conclude(status: ClusterStatus, found: Iterable[Condition]) -> ClusterStatus
         ray_warning=message(kinds.RAY_HEAD_DOWN),
         leftovers=tuple(one.text for one in kinds.UNUSED_DATA.among(conditions)),
     )
+
+
+def _with_known_role(member: MemberReport, *, is_led: bool) -> MemberReport:
+    is_outdated = member.is_silent or (member.role == "leader" and not is_led)
+    return replace(member, role="unknown") if is_outdated else member
 
 
 def with_delays(
@@ -166,9 +188,13 @@ def _while_reconnecting(condition: Condition) -> Condition:
 def _why_down(actor: ActorReport) -> str:
     if actor.phase != "serving":
         return f"{actor.name} is {actor.phase}" + (f": {actor.explanation}" if actor.explanation else "")
-    if actor.silent_seconds >= SILENT_SECONDS:
+    if actor.is_silent:
         return f"{actor.name} has not answered for {actor.silent_seconds:.0f} s"
     return ""
+
+
+def _broken_link(actor: ActorReport) -> Condition:
+    return kinds.LINK_BROKEN.found(f"{actor.name} {actor.unreachable}", actor.name, peers=actor.unreached)
 
 
 def _of_members(status: ClusterStatus) -> Iterator[Condition]:
@@ -176,7 +202,7 @@ def _of_members(status: ClusterStatus) -> Iterator[Condition]:
         if why := _why_down(member):
             yield kinds.MEMBER_DOWN.found(why, member.name)
         elif member.unreachable:
-            yield kinds.LINK_BROKEN.found(f"{member.name} {member.unreachable}", member.name)
+            yield _broken_link(member)
         elif member.lag > BEHIND_ENTRIES:
             yield kinds.MEMBER_BEHIND.found(f"{member.name} is {member.lag} entries behind", member.name)
     if status.membership:
@@ -191,8 +217,7 @@ def _of_gateways(status: ClusterStatus, seen: Observations) -> Iterator[Conditio
             found = kinds.GATEWAY_CUT_OFF.found(f"{gateway.name} {gateway.unreachable}", gateway.name)
             yield replace(found, severity=kinds.CRITICAL) if seen.has_fixed_gateways else found
         elif gateway.unreachable and not why:
-            found = kinds.LINK_BROKEN.found(f"{gateway.name} {gateway.unreachable}", gateway.name)
-            yield replace(found, degrades=())
+            yield replace(_broken_link(gateway), degrades=())
     cut_off = [gateway.is_cut_off for gateway in status.gateways if gateway.phase == "serving"]
     if status.leader and not status.serving:
         yield kinds.NO_GATEWAY.found("a gateway that clients depend on does not serve")

@@ -8,7 +8,8 @@ from math import inf
 
 from msgspec.structs import replace
 
-from etcray.health.kinds import INFO, KINDS, worst_first
+from etcray.health.diagnosis import explain
+from etcray.health.kinds import INFO, KINDS
 from etcray.protocol.conditions import Condition
 
 
@@ -32,4 +33,4 @@ class Timeline:
             since, since_ms = self._first_seen[key] = before.get(key, (now, now_ms))
             is_early = now - since < KINDS[one.name].grace_seconds
             dated.append(replace(one, since_ms=since_ms, severity=INFO if is_early else one.severity))
-        return worst_first(dated)
+        return explain(dated)

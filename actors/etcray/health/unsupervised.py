@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from etcray.health import kinds, rules
 from etcray.health.alarms import report_alarms
+from etcray.health.diagnosis import explain
 from etcray.health.matching import match_fields
 from etcray.protocol.conditions import Condition
 from etcray.protocol.gateway_view import GatewayView, HistoryView, MemberView
@@ -23,15 +24,16 @@ UNKNOWN: Final = "why a member does not answer, the other gateways, and the othe
 
 
 def view_of(
-    name: str, cluster_id: int, answered: Sequence[MemberStatus], history: HistoryStatus | str | None = None
+    name: str,
+    cluster_id: int,
+    answered: Sequence[MemberStatus],
+    history: HistoryStatus | str | None = None,
+    silent_hosts: Mapping[MemberId, str] | None = None,
 ) -> GatewayView:
     """`history` is the history's status, or the reason why it did not answer, or None if the cluster has no
-    history."""
+    history. `silent_hosts` has the address of each member whose machine does not answer this gateway."""
     view = GatewayView(name=name, cluster_id=f"{cluster_id:x}", history=_history_view(history))
-    found = [
-        *_of_observer(),
-        *_of_history(view.history, history.host if isinstance(history, HistoryStatus) else ""),
-    ]
+    found = [*_of_observer(), *_of_history(history)]
     newest = max((one for one in answered if one.members), key=lambda one: one.applied_index, default=None)
     if newest is None:
         return _conclude(view, [kinds.NO_QUORUM.found("no member answers"), *found])
@@ -47,8 +49,10 @@ def view_of(
     if leader == NOBODY or leader in statuses:
         found += rules.of_quorum(len(heard.intersection(voters)), len(voters), has_leader=leader != NOBODY)
     found += _broken_links(statuses, heard, leader, names)
-    silent = sorted(names[member] for member in names.keys() - heard)
-    found += [kinds.MEMBER_DOWN.found(f"{one} does not answer", one) for one in silent]
+    silent_hosts = silent_hosts or {}
+    heard_hosts = {silent_hosts.get(member) for member in heard}
+    down_hosts = {member: host for member, host in silent_hosts.items() if host not in heard_hosts}
+    found += _of_silent({member: names[member] for member in names.keys() - heard}, down_hosts)
     copies = {history.directory or "history": history} if isinstance(history, HistoryStatus) else {}
     found += rules.of_answers(list(statuses.values()), copies)
     members = [
@@ -81,18 +85,18 @@ def with_reads(
     `failing` maps each endpoint where the read failed to what it does not reach."""
     found = [one for one in conditions if not has_succeeded or one.name not in kinds.STOPS_SERVING]
     if not kinds.serves(found):
-        return kinds.worst_first(found)
+        return explain(found)
     for endpoint, what in failing.items():
         message = f"the gateway at {endpoint} reaches no {what}"
         found.append(kinds.GATEWAY_CUT_OFF.found(message, endpoint, endpoint.rpartition(":")[0]))
     if not has_succeeded:
         found.append(kinds.NO_GATEWAY.found("no gateway that was asked reaches a leader"))
-    return kinds.worst_first(found)
+    return explain(found)
 
 
 def _conclude(view: GatewayView, found: Iterable[Condition]) -> GatewayView:
     """Return the view with these conditions. Its warning fields are derived from them."""
-    conditions = kinds.worst_first(found)
+    conditions = explain(found)
 
     def of(*wanted: kinds.Kind) -> list[Condition]:
         return [condition for kind in wanted for condition in kind.among(conditions)]
@@ -102,17 +106,29 @@ def _conclude(view: GatewayView, found: Iterable[Condition]) -> GatewayView:
     return replace(
         view,
         conditions=conditions,
+        leader="" if of(kinds.NO_QUORUM) else view.leader,
+        members=tuple(
+            replace(one, role="unknown") if one.role == "leader" and of(kinds.NO_QUORUM) else one
+            for one in view.members
+        ),
         quorum_warning=quorum[0].message if quorum else "",
         broken_links=tuple(one.message for one in of(kinds.GATEWAY_CUT_OFF, kinds.LINK_BROKEN)),
         warning=space[0].text if space else "",
     )
 
 
+def _of_silent(names: Mapping[MemberId, str], silent_hosts: Mapping[MemberId, str]) -> Iterator[Condition]:
+    """`names` are the members that neither the gateway nor the leader hears."""
+    for member, name in sorted(names.items(), key=lambda item: item[1]):
+        host = silent_hosts.get(member, "")
+        yield kinds.MEMBER_DOWN.found(f"{name} does not answer", name, host)
+        if host:
+            yield rules.host_down(host)
+
+
 def _of_observer() -> Iterator[Condition]:
     yield kinds.SUPERVISOR_DOWN.found()
-    yield kinds.UNKNOWN.found(
-        f"unknown without the supervisor: {UNKNOWN}", advice="Bring the supervisor back"
-    )
+    yield replace(kinds.UNKNOWN.found(f"unknown without the supervisor: {UNKNOWN}"), advice="")
 
 
 def _history_view(history: HistoryStatus | str | None) -> HistoryView | None:
@@ -130,14 +146,17 @@ def _history_view(history: HistoryStatus | str | None) -> HistoryView | None:
     )
 
 
-def _of_history(history: HistoryView | None, host: str) -> Iterator[Condition]:
+def _of_history(history: HistoryStatus | str | None) -> Iterator[Condition]:
     if history is None:
         yield rules.without_history()
-    elif not history.answers:
-        yield kinds.HISTORY_DOWN.found(f"the history is unavailable: {history.problem}")
+    elif isinstance(history, str):
+        yield kinds.HISTORY_DOWN.found(f"the history is unavailable: {history}")
     else:
-        yield from rules.of_backups(history.backup, host)
-        yield from rules.of_source(history.follow, host)
+        if history.backup is None and history.has_backup_schedule is not False:
+            yield rules.unknown_backups("no copy of the history that makes them has answered")
+        else:
+            yield from rules.of_backups(history.backup, history.host)
+        yield from rules.of_source(history.follow, history.host)
 
 
 def _broken_links(
@@ -150,7 +169,8 @@ def _broken_links(
 
     def broken(source: MemberId, target: MemberId, message: str) -> Condition:
         subject = f"{names.get(source, 'gateway')} to {names[target]}"
-        return kinds.LINK_BROKEN.found(message, subject, statuses[source].host if source in statuses else "")
+        host = statuses[source].host if source in statuses else ""
+        return kinds.LINK_BROKEN.found(message, subject, host, peers=[names[target]])
 
     if leader != NOBODY and leader not in statuses:
         yield kinds.GATEWAY_CUT_OFF.found(

@@ -512,6 +512,7 @@ class HistoryService:
             gaps=[(gap.first, gap.last) for gap in store.gaps],
             imports=[(gap.first, gap.last) for gap in store.imports],
             backup=opened.backups.report() if self._plan and self._active_from is not None else None,
+            has_backup_schedule=self._plan is not None,
             follow=self._source_status(),
             host=os.uname().nodename,
             directory=str(self._directory),

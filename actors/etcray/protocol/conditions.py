@@ -40,7 +40,7 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     is_pending: bool = False
     """Whether something works is not known yet. That is no alarm, but it is not healthy either."""
     peers: tuple[str, ...] = ()
-    """The members that the subject misses, as for a broken link; empty if there are none, or if unknown."""
+    """For a broken link, the members that are not reached; empty if that is unknown."""
     cause: str = ""
     """The name of another condition in the same list that explains this one; empty if none does."""
 

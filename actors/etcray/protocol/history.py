@@ -218,7 +218,7 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     gaps: list[tuple[int, int]] = []
     """The ranges of missing revisions, inclusive and in order."""
     backup: BackupStatus | None = None
-    """None if no backups are scheduled."""
+    """None unless this copy makes scheduled backups."""
     free_bytes: int | None = None
     """Free space on the history's disk; None if it is unknown."""
     copy: CopyStatus | None = None
@@ -239,6 +239,8 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The highest cluster version that the copy's release supports."""
     week_growth_bytes: int = 0
     """The expected growth within a week."""
+    has_backup_schedule: bool | None = None
+    """Whether any copy is to make scheduled backups; None while this one does not know."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -15,6 +15,9 @@ from etcray.protocol.tuning import Tuning
 from etcray.support.older_pickles import UpdatesKeywords
 from etcray_storage.protocol.types import NOBODY, ClusterId, Index, MemberId, Term
 from etcray_storage.support.progress import Progress
+
+SILENT_SECONDS: Final = 5.0
+"""An actor that leaves a poll unanswered for this long counts as down."""
 
 
 class ActorReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -35,10 +38,17 @@ class ActorReport(msgspec.Struct, frozen=True, kw_only=True):
     node: str = ""
     """The Ray node's name, or else its address."""
     unreachable: str = ""
-    """The members that the actor cannot reach, with advice. With the transport `direct`, also their
-    addresses."""
+    """The running members that the actor cannot reach, with advice. With the transport `direct`, also
+    their addresses."""
+    unreached: tuple[str, ...] = ()
+    """The names of those members."""
     version: str = ""
     """The etcray version of the actor's process; empty while unknown."""
+
+    @property
+    def is_silent(self) -> bool:
+        """It has opened, but no longer answers. What it last reported may be outdated."""
+        return self.phase == "serving" and self.silent_seconds >= SILENT_SECONDS
 
     @property
     def doing(self) -> str:
@@ -49,7 +59,7 @@ class ActorReport(msgspec.Struct, frozen=True, kw_only=True):
     def explanation(self) -> str:
         """The actor's start-up step and problem, or for a serving actor the members that it cannot reach."""
         if self.phase == "serving":
-            return self.unreachable
+            return "" if self.is_silent else self.unreachable
         return (
             f"{self.doing} (before: {self.problem})"
             if self.doing and self.problem
@@ -62,8 +72,8 @@ class MemberReport(ActorReport, frozen=True, kw_only=True):
 
     id: MemberId
     role: str = "unknown"
-    """leader, candidate, pre-candidate or follower; unknown before the first answer, and for a former leader
-    that has not answered since it was replaced"""
+    """leader, candidate, pre-candidate or follower; unknown while the member does not answer, and for a
+    leader that was replaced, or that no majority follows"""
     learner: bool = False
     """The member does not vote, according to the replicated list."""
     replica: bool = False
@@ -167,6 +177,8 @@ class SupervisorReport(msgspec.Struct, frozen=True, kw_only=True):
     ray_node: str
     node: str = ""
     version: str = ""
+    takes_restart_plans: bool = False
+    """Whether it has the method `plan_restart`. A call of a method that an actor lacks kills it."""
 
 
 class Death(msgspec.Struct, frozen=True, kw_only=True):

@@ -44,7 +44,7 @@ COUNTERS: Final = {
     "etcray_gateway_reads_total": "Read requests.",
 }
 _LABELS: Final = ("cluster", "actor", "role")
-_CONDITION_LABELS: Final = ("cluster", "subject", "host", "name", "severity")
+_CONDITION_LABELS: Final = ("cluster", "subject", "host", "name", "severity", "cause")
 
 
 class Series(NamedTuple):
@@ -95,10 +95,12 @@ def samples(status: ClusterStatus, records: Iterable[ActorRecord]) -> dict[Serie
         Series("etcray_healthy", own): int(status.healthy),
     }
     for one in status.conditions:
-        values[Series("etcray_condition", (one.subject, one.host, one.name, one.severity.value))] = 1
+        values[
+            Series("etcray_condition", (one.subject, one.host, one.name, one.severity.value, one.cause))
+        ] = 1
     for report in status.actors:
         actor = by_name.get(report.name)
-        found = [("etcray_actor_up", int(report.phase == "serving"))]
+        found = [("etcray_actor_up", int(report.phase == "serving" and not report.is_silent))]
         found.append(("etcray_actor_restarts_total", report.restarts))
         if isinstance(actor, MemberRecord) and actor.status is not None:
             found += _of_member(actor.status, status)

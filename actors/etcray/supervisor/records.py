@@ -175,8 +175,8 @@ class ActorRecord(ABC):
 
     @abstractmethod
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> ActorReport:
-        """The actor's part of the status. `common` has the fields of `ActorReport`; `names` maps member IDs
-        to names."""
+        """The actor's part of the status. `common` has the fields of `ActorReport`; `names` maps the IDs
+        of the members that answer to their names."""
 
 
 class MemberRecord(ActorRecord):
@@ -284,8 +284,8 @@ class MemberRecord(ActorRecord):
         """The caller adds the fields that come from the replicated member list."""
         fields = {"opening": self.opening} | _matching_fields(MemberReport, self.spec, self.status) | common
         peers = self.status.counts.peers if self.status and self.status.counts else []
-        unreachable = _describe_unreachable({peer.member: peer.problem for peer in peers}, names)
-        return MemberReport(**fields, quarantined=self.is_quarantined, unreachable=unreachable)
+        fields |= _unreachable_fields({peer.member: peer.problem for peer in peers}, names)
+        return MemberReport(**fields, quarantined=self.is_quarantined)
 
 
 class GatewayRecord(ActorRecord):
@@ -317,10 +317,10 @@ class GatewayRecord(ActorRecord):
         self.leader_silence_seconds = reply.leader_silence_seconds
 
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> GatewayReport:
-        unreachable = _describe_unreachable(self._unreachable, names)
         fields = _matching_fields(GatewayReport, self.spec) | common
+        fields |= _unreachable_fields(self._unreachable, names)
         is_guarded = self.status is not None and self.status.is_guarded
-        return GatewayReport(**fields, unreachable=unreachable, is_guarded=is_guarded)
+        return GatewayReport(**fields, is_guarded=is_guarded)
 
 
 class HistoryRecord(ActorRecord):
@@ -364,14 +364,16 @@ class HistoryRecord(ActorRecord):
         return HistoryReport(**fields | common)
 
 
-def _describe_unreachable(problems: Mapping[int, str], names: Mapping[int, str]) -> str:
-    found = [f"{names[member]} at {text}" for member, text in problems.items() if text and member in names]
+def _unreachable_fields(problems: Mapping[int, str], names: Mapping[int, str]) -> dict[str, Any]:
+    """That a member which is down cannot be reached says nothing about the network, so it is left out."""
+    found = {names[member]: text for member, text in problems.items() if text and member in names}
     if not found:
-        return ""
-    return (
-        f"cannot reach {', '.join(found)}: if a firewall is between the machines, open the ports of "
-        "--transport-ports, or use --transport ray"
+        return {}
+    listed = ", ".join(f"{name} at {text}" for name, text in found.items())
+    advice = (
+        "if a firewall is between the machines, open the ports of --transport-ports, or use --transport ray"
     )
+    return {"unreachable": f"cannot reach {listed}: {advice}", "unreached": tuple(found)}
 
 
 def _matching_fields(kind: type[ActorReport], *sources: object) -> dict[str, Any]:

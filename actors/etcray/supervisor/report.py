@@ -11,6 +11,7 @@ import msgspec
 
 from etcray.health.alarms import report_alarms
 from etcray.health.matching import match_fields
+from etcray.health.rules import with_names
 from etcray.health.supervised import Observations, Voters
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.spec import ClusterSpec
@@ -19,6 +20,7 @@ from etcray.supervisor.facts import Facts
 from etcray.supervisor.history.history_plan import CopyRole
 from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.links import SILENT_SECONDS
+from etcray.supervisor.placement.matching import pin_of
 from etcray.supervisor.placement.spread import quorum_risk
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord, members_of
 from etcray.support.release import VERSION
@@ -38,10 +40,17 @@ def make_report(
 ) -> ClusterStatus:
     """Uses the latest known state, and calls no actor. The result has no conditions yet, and is not ready."""
     now = lifecycle.clock()
-    names = {int(member.spec.id): member.name for member in members_of(lifecycle.records)}
+    names = {
+        int(member.spec.id): member.name
+        for member in members_of(lifecycle.records)
+        if member.is_serving and member.silent_seconds(now) < SILENT_SECONDS
+    }
     reports = [record.report(_common(lifecycle, record, now), names) for record in lifecycle.records.values()]
+    statuses = _member_statuses(lifecycle)
     copies = [
-        msgspec.structs.replace(one, **roles.get(one.name, CopyRole())._asdict())
+        msgspec.structs.replace(
+            one, note=with_names(one.note, statuses), **roles.get(one.name, CopyRole())._asdict()
+        )
         for one in reports
         if isinstance(one, HistoryReport)
     ]
@@ -52,7 +61,6 @@ def make_report(
         _with_contact(lifecycle, one, leading) for one in reports if isinstance(one, GatewayReport)
     )
     serving = leader != NOBODY and _are_there_for_clients(lifecycle, spec)
-    statuses = _member_statuses(lifecycle)
     return ClusterStatus(
         name=spec.name,
         cluster_id=spec.cluster_id,
@@ -66,7 +74,11 @@ def make_report(
         history_standbys=tuple(histories[1:]),
         lost_histories=tuple(one for one in copies if one.role == "lost"),
         supervisor=SupervisorReport(
-            process_id=os.getpid(), ray_node=lifecycle.node, node=lifecycle.node_name, version=VERSION
+            process_id=os.getpid(),
+            ray_node=lifecycle.node,
+            node=lifecycle.node_name,
+            version=VERSION,
+            takes_restart_plans=True,
         ),
         alarms=report_alarms(statuses),
         membership=membership,
@@ -95,7 +107,7 @@ def with_broken_links(status: ClusterStatus, broken: Mapping[str, list[str]]) ->
             return member
         peers = ", ".join(f"{peer} on {nodes[peer]}" if nodes[peer] else peer for peer in broken[member.name])
         text = f"cannot reach {peers}, although both run: check the network between them"
-        return msgspec.structs.replace(member, unreachable=text)
+        return msgspec.structs.replace(member, unreachable=text, unreached=tuple(broken[member.name]))
 
     return msgspec.structs.replace(status, members=tuple(map(described, status.members)))
 
@@ -117,15 +129,31 @@ def observe(lifecycle: Lifecycle, status: ClusterStatus, facts: Facts | None) ->
     if facts is None:
         return seen
     replaced, leader = {one.predecessor for one in facts.members}, facts.member(facts.leader)
+    silent = [one for one in status.members if one.is_silent]
+    hosts = silent_hosts(lifecycle) if silent else ()
+    cut_off = {one.name for one in silent if one.node in hosts}
     return dataclasses.replace(
         seen,
-        voters=Voters(sum(one.serves for one in facts.voters), len(facts.voters), quorum_risk(facts)),
+        voters=Voters(
+            sum(one.serves and one.actor not in cut_off for one in facts.voters),
+            len(facts.voters),
+            quorum_risk(facts),
+        ),
         is_reconnecting=_is_reconnecting(lifecycle, facts),
         unreplaced=[one.name for one in facts.voters if facts.is_lost(one) and one.id not in replaced],
         is_voter_missing=facts.vacancy != NOBODY,
         missing_replicas=facts.replicas_wanted - sum(one.serves for one in facts.replicas),
         is_leader_misplaced=leader is not None and not leader.may_lead,
     )
+
+
+def silent_hosts(lifecycle: Lifecycle) -> set[str]:
+    """The machines of actors on which no Ray node answers, whether or not Ray still lists one."""
+    presence = lifecycle.presence
+    absent = presence.absent
+    present = {pin_of(node).name for node in presence.listed if node["NodeID"] not in absent}
+    used = {one.pin.name for one in lifecycle.records.values() if one.pin is not None}
+    return used - present if present else set()
 
 
 def _is_reconnecting(lifecycle: Lifecycle, facts: Facts) -> bool:

@@ -101,6 +101,7 @@ class CallTransport:
 class _Calling:
     problem: Final = ""
     """Always empty: Ray manages the addresses, and itself reports nodes that it cannot reach."""
+    silent_host: Final = ""
 
     def __init__(self, member: MemberId, address: Callee) -> None:
         self.member: Final = member

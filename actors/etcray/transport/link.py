@@ -90,6 +90,11 @@ class Link(_Addressed, Protocol):
 class AsyncLink(_Addressed, Protocol):
     """An asyncio link to one member, with many calls in flight."""
 
+    @property
+    def silent_host(self) -> str:
+        """The address of the member's machine if that did not answer the last dial, not even with a refusal.
+        Empty otherwise, or if the transport cannot tell."""
+
     def call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
         """Start a call, possibly before it is awaited. Awaiting it may raise MemberUnreachableError, or never
         return.

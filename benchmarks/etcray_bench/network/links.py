@@ -178,6 +178,10 @@ class _AsyncLink(_Wrapper[AsyncLink]):
         super().__init__(link, connection)
         self._calls: set[asyncio.Task[bytes]] = set()
 
+    @property
+    def silent_host(self) -> str:
+        return self._link.silent_host
+
     def call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
         wiring = self._connection.emulator.wiring
         if wiring is None or (not wiring.network.partitions and self._connection.path() == PERFECT):

@@ -13,6 +13,7 @@ import msgspec
 from etcray.cli.output import columns
 from etcray.config.option_types import show_age
 from etcray.health import kinds
+from etcray.health.diagnosis import condition_line, diagnose
 from etcray.launching.serving.readiness import describe_missing
 from etcray.protocol.conditions import Condition, Severity
 from etcray.protocol.gateway_view import MemberView
@@ -86,7 +87,8 @@ class LineScreen:
 
     def show(self, status: ClusterStatus) -> None:
         status = without_routine(status)
-        warnings = {WRITTEN_WARNING, *(condition_line(one) for one in status.conditions if one.needs_person)}
+        warnings = {WRITTEN_WARNING, *(line for line, _ in alarm_lines(status.conditions))}
+        warnings.update(condition_changes((), status.conditions))
         if status.serving and not self._told_all:
             self._told_all = True
             self._first_actors = {actor.name for actor in status.actors}
@@ -172,11 +174,7 @@ class LiveScreen:
         from rich.text import Text
 
         parts: list[RenderableType] = [Text(headline(status), style="bold"), cluster_table(status)]
-        parts += [
-            Text(condition_line(one), style=STYLES[one.severity])
-            for one in status.conditions
-            if one.needs_person
-        ]
+        parts += [Text(line, style=style) for line, style in alarm_lines(status.conditions)]
         parts += [Text(death_line(one), style="dim") for one in status.deaths]
         parts += [Text(line, style="bold red") for line in deviations(status.tuning)]
         if status.serving:
@@ -195,8 +193,15 @@ def headline(status: ClusterStatus) -> str:
     leader = next((member.name for member in status.members if member.id == status.leader), "")
     changing = f"; {status.membership}" if status.membership else ""
     leading = f"{leader} leads" if leader else "no leader"
-    state, worst = kinds.state_of(status.conditions), name_worst(status.conditions)
-    return f"cluster {status.name} ({status.cluster_id:x}) {state}; {leading}{worst}{changing}"
+    state = kinds.state_of(status.conditions)
+    return f"cluster {status.name} ({status.cluster_id:x}) {state}; {leading}{changing}"
+
+
+def alarm_lines(conditions: Sequence[Condition]) -> list[tuple[str, str]]:
+    """The diagnosis without the conditions that need no person. Each line comes with its style."""
+    found = diagnose(conditions)
+    lines = [(line, STYLES[kinds.worst_first(conditions)[0].severity]) for line in found.summary]
+    return lines + [(condition_line(one), STYLES[one.severity]) for one in found.others if one.needs_person]
 
 
 def name_worst(conditions: Sequence[Condition]) -> str:
@@ -204,12 +209,6 @@ def name_worst(conditions: Sequence[Condition]) -> str:
     if not conditions or not (worst := conditions[0]).needs_person:
         return ""
     return f"; worst condition: {worst.name}" + (f" on {worst.host}" if worst.host else "")
-
-
-def condition_line(condition: Condition) -> str:
-    where = f" on {condition.host}" if condition.host else ""
-    since = f" since {show_time(condition.since_ms).partition('.')[0]}" if condition.since_ms else ""
-    return f"{condition.severity}: {condition.name}{where}{since}: {condition.text}"
 
 
 def death_line(death: Death) -> str:
@@ -262,12 +261,12 @@ def process_of(status: ClusterStatus, actor: ActorReport | SupervisorReport) -> 
 
 
 def member_cells(member: MemberReport) -> list[str]:
+    numbers = ["?", "?"] if member.is_silent else [str(member.term), str(member.applied_index)]
     return [
         member.name,
         f"{member.id:x}",
-        role_of(member),
-        str(member.term),
-        str(member.applied_index),
+        "unknown" if member.is_silent else role_of(member),
+        *numbers,
         *match_cells(member),
         str(member.process_id or "-"),
         state_of(member),
@@ -295,6 +294,8 @@ def history_cells(history: HistoryReport) -> list[str]:
         behind = "replicating"
     if history.lag_revisions:
         behind = f"{history.lag_revisions} behind"
+    if history.is_silent:
+        return [history.name, show_size(history.size_bytes), "unknown", "?"]
     return [history.name, show_size(history.size_bytes), history.building or behind, str(history.revision)]
 
 
@@ -306,6 +307,9 @@ def history_lines(status: ClusterStatus) -> list[str]:
     """One line for each history copy."""
     lines = []
     for copy in status.histories:
+        if copy.is_silent:
+            lines.append(f"{copy.name}, {process_of(status, copy)}, {state_of(copy)}")
+            continue
         if copy.phase != "serving":
             where = f" on {copy.node}" if is_spread(status) and copy.node else ""
             where += f" (pid {copy.process_id})" if copy.process_id else ""
@@ -345,7 +349,11 @@ def retention_of(history: HistoryReport) -> str:
 def backups_of(history: HistoryReport) -> str:
     """Describe the newest scheduled backup; empty without a schedule."""
     newest = history.backup
-    return "" if newest is None else f"newest backup in {history.backup_directory}: {backup_text(newest)}"
+    if newest is None:
+        return ""
+    is_known = history.phase == "serving" and not history.is_silent
+    text = backup_text(newest) if is_known else f"unknown, because {history.name} does not answer"
+    return f"newest backup in {history.backup_directory}: {text}"
 
 
 def backup_text(newest: BackupStatus) -> str:
@@ -357,12 +365,11 @@ def backup_text(newest: BackupStatus) -> str:
 
 def state_of(actor: ActorReport) -> str:
     """The actor's phase and its explanation."""
+    if actor.is_silent:
+        return f"unknown: no answer for {actor.silent_seconds:.0f} s"
     state = actor.phase
-    if actor.phase == "serving":
-        if actor.silent_seconds > 3:
-            state += f", unresponsive for {actor.silent_seconds:.0f} s"
-        if actor.restarts:
-            state += f", restarted {actor.restarts} times" if actor.restarts > 1 else ", restarted once"
+    if actor.phase == "serving" and actor.restarts:
+        state += f", restarted {actor.restarts} times" if actor.restarts > 1 else ", restarted once"
     if actor.explanation:
         state += f": {actor.explanation}"
     return state
@@ -387,11 +394,11 @@ def cluster_table(status: ClusterStatus) -> Table:
         table.add_row(*cells, *([actor.node] if is_spread(status) else []), style=style)
 
     for member in status.members:
-        style = "green" if member.role == "leader" else None if member.phase == "serving" else "red"
+        style = "green" if member.role == "leader" else _style_of(member)
         add(member, member_cells(member), style)
     for gateway in status.gateways:
         cells = [gateway.name, gateway.endpoint, "gateway", "", "", "", "", str(gateway.process_id or "-")]
-        add(gateway, [*cells, state_of(gateway)], None if gateway.phase == "serving" else "red")
+        add(gateway, [*cells, state_of(gateway)], _style_of(gateway))
     for copy in status.histories:
         name, held, behind, revision = history_cells(copy)
         cells = [
@@ -404,11 +411,15 @@ def cluster_table(status: ClusterStatus) -> Table:
             "",
             str(copy.process_id or "-"),
         ]
-        add(copy, [*cells, state_of(copy)], None if copy.phase == "serving" else "red")
+        add(copy, [*cells, state_of(copy)], _style_of(copy))
     add(
         status.supervisor, ["supervisor", "", "", "", "", "", "", str(status.supervisor.process_id), ""], None
     )
     return table
+
+
+def _style_of(actor: ActorReport) -> str | None:
+    return None if actor.phase == "serving" and not actor.is_silent else "red"
 
 
 def without_routine(status: ClusterStatus) -> ClusterStatus:
@@ -423,7 +434,7 @@ def welcome(status: ClusterStatus, data_directory: str) -> list[str]:
     of_name = "" if status.name == "default" else f" --name {status.name}"
     return [
         f"{headline(status)}; data in {data_directory}",
-        *(condition_line(one) for one in status.conditions if one.needs_person),
+        *(line for line, _ in alarm_lines(status.conditions)),
         *map(death_line, status.deaths),
         *deviations(status.tuning),
         *how_to_connect(status),
@@ -438,7 +449,7 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
         for row, node in zip(rows, ["node", *(member.node for member in status.members)], strict=True):
             row.insert(-1, node)
     lines = [headline(status) + (f"; data in {data_directory}" if data_directory else "")]
-    lines += map(condition_line, status.conditions)
+    lines += diagnose(status.conditions).lines()
     lines += columns(rows)
     lines += [
         f"{gateway.name} on {gateway.endpoint}, {process_of(status, gateway)}, {state_of(gateway)}"
@@ -506,20 +517,30 @@ def changes(
 
 
 def condition_changes(before: Sequence[Condition], now: Sequence[Condition]) -> list[str]:
-    """One line for each condition that has begun or ceased to need a person, or has another cause."""
-    told = {(one.name, one.subject): one for one in before if one.needs_person}
-    holding = {(one.name, one.subject): one for one in now if one.needs_person}
+    """One line for each condition that has begun or ceased to need a person, or has another text. A
+    consequence of another condition gets no line."""
+    told = _alarms(before)
     begun = [
         condition_line(one)
-        for key, one in holding.items()
-        if key not in told or _cause_of(told[key]) != _cause_of(one)
+        for key, one in _alarms(now).items()
+        if key not in told or _gist_of(told[key]) != _gist_of(one)
     ]
-    return begun + [
-        f"resolved: {name} {subject}".rstrip() for name, subject in sorted(told.keys() - holding.keys())
-    ]
+    holding = {(one.name, one.subject) for one in now if one.needs_person}
+    return begun + [f"resolved: {name} {subject}".rstrip() for name, subject in sorted(told.keys() - holding)]
 
 
-def _cause_of(condition: Condition) -> str:
+def _alarms(conditions: Sequence[Condition]) -> dict[tuple[str, str], Condition]:
+    """The root causes that need a person. Those of the diagnosis have its next step as their advice."""
+    found = diagnose(conditions)
+    first = [msgspec.structs.replace(one, advice=found.step) for one in found.causes[:1]]
+    rest = [
+        msgspec.structs.replace(one, advice="") if one.name == first[0].name else one
+        for one in found.causes[1:]
+    ]
+    return {(one.name, one.subject): one for one in (*first, *rest, *found.others) if one.needs_person}
+
+
+def _gist_of(condition: Condition) -> str:
     """The text without figures. The socket error of a link to a host that is down keeps changing too."""
     text = condition.text
     if condition.name == kinds.LINK_BROKEN.name:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import typer
 
 from etcray.cli.client_options import ClientOptions
-from etcray.cli.cluster.screen import STYLES, condition_changes, condition_line
+from etcray.cli.cluster.screen import alarm_lines, condition_changes
 from etcray.cli.cluster.status import conditions_at
 from etcray.cli.interrupts import interruptible
 from etcray.cli.output import print_json
@@ -169,7 +169,7 @@ def _show(samples: Iterator[list[Row]], endpoint: str, health: _Health) -> None:
     from rich.text import Text
 
     def screen(rows: list[Row]) -> Group:
-        lines = [Text(harmless(condition_line(one)), STYLES[one.severity]) for one in health.conditions()]
+        lines = [Text(harmless(line), style) for line, style in alarm_lines(health.conditions())]
         return Group(*lines, _table(rows, endpoint))
 
     with Live(screen([]), auto_refresh=False, screen=True) as live:

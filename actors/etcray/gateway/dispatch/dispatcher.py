@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -230,6 +230,11 @@ class Dispatcher:
         statuses = [status for status in answers if status is not None]
         statuses.sort(key=lambda status: (-status.term, status.role != "leader", status.member))
         return statuses
+
+    def silent_hosts(self, answered: Iterable[api.MemberStatus]) -> dict[MemberId, str]:
+        """For the members that have not `answered`, the address of each one's machine if that is silent."""
+        others = self._links.keys() - {status.member for status in answered}
+        return {member: host for member in others if (host := self._links[member].silent_host)}
 
     def set_links(self, links: Mapping[MemberId, AsyncLink]) -> None:
         """Set the links after members changed or restarted. Calls to a former process are treated like calls

@@ -74,7 +74,10 @@ def _ended(tally: Tally, code: Code) -> int:
 def add_conditions(page: Page, conditions: Sequence[Condition]) -> None:
     """Add the conditions of the whole cluster, as far as this gateway knows them."""
     named = [
-        (labels(name=one.name, severity=one.severity, subject=one.subject, host=one.host), one.since_ms)
+        (
+            labels(name=one.name, severity=one.severity, subject=one.subject, host=one.host, cause=one.cause),
+            one.since_ms,
+        )
         for one in conditions
     ]
     page.gauge(
@@ -82,7 +85,11 @@ def add_conditions(page: Page, conditions: Sequence[Condition]) -> None:
         "0 during a start, and while there is a warning or a critical condition; else 1.",
         int(is_healthy(conditions)),
     )
-    page.gauges("etcray_condition", "1 for each condition that holds.", [(of, 1) for of, _ in named])
+    page.gauges(
+        "etcray_condition",
+        "1 for each condition that holds. `cause` names the condition that explains it, if any.",
+        [(of, 1) for of, _ in named],
+    )
     page.gauges(
         "etcray_condition_since_timestamp_seconds",
         "Unix time at which the condition was first seen.",

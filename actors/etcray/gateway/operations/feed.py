@@ -12,7 +12,14 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from etcray.gateway.grpc.tally import Tally
-from etcray.gateway.operations.overview import CALLS, Sample, build_overview, following
+from etcray.gateway.operations.overview import (
+    CALLS,
+    Sample,
+    build_overview,
+    diagnosed,
+    following,
+    with_answers,
+)
 from etcray.gateway.services.context import ServiceContext
 from etcray.health.supervised import conclude
 from etcray.protocol.conditions import Condition
@@ -142,11 +149,12 @@ class Feed:
         problem = ""
         self._status = status or self._status
         if status is None:
-            problem, conditions = "the supervisor does not answer: Ray restarts it", await self.conditions()
+            problem, conditions = "the supervisor does not answer", await self.conditions()
             if self._status is None:
-                self._overview = msgspec.json.encode({"problem": problem, "conditions": conditions})
+                shown = {"problem": problem, "conditions": conditions, **diagnosed(conditions)}
+                self._overview = msgspec.json.encode(shown)
                 return
-            status = conclude(self._status, conditions)
+            status = conclude(with_answers(self._status, statuses), conditions)
         seen = Sample(
             asyncio.get_running_loop().time(),
             {status.member: status for status in statuses},

@@ -3,18 +3,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
-from etcray.health.kinds import state_of
+from etcray.health.diagnosis import diagnose
+from etcray.protocol.conditions import Condition
 from etcray.protocol.counts import Durations
 from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.rpcs import METHODS
 from etcray.protocol.status import ClusterStatus, as_json
-from etcray_storage.protocol.types import MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 CALLS: Final = {path: method.rpc.shown_as for path, method in METHODS.items() if method.rpc.shown_as}
 """The calls whose latency is shown, with their display names."""
@@ -98,7 +100,7 @@ def build_overview(
     return {
         **shown,
         "time": time,
-        "state": state_of(status.conditions),
+        **diagnosed(status.conditions),
         "problem": problem,
         "seconds": round(seconds, 3),  # rates and latencies are of the last so many
         "writes_per_second": round(_per_second(before.writes, now.writes, seconds), 1),
@@ -108,6 +110,26 @@ def build_overview(
         "waiting_requests": counters.pending,
         "latency": tuple(_latency(names, status.leader, before, now)),
     }
+
+
+def diagnosed(conditions: Sequence[Condition]) -> dict[str, Any]:
+    """The fields from which the console shows the state of the cluster, and why."""
+    found = diagnose(conditions)
+    shown = {"cause": found.cause, "step": found.step, "others": found.others, "hidden": found.hidden}
+    return {"state": found.state, "diagnosis": shown}
+
+
+def with_answers(last: ClusterStatus, answered: Sequence[MemberStatus]) -> ClusterStatus:
+    """The supervisor's last status, with the roles that the members report now."""
+    roles = {status.member: status.role for status in answered}
+    members = tuple(
+        replace(one, phase="serving", role=roles[one.id], silent_seconds=0.0)
+        if one.id in roles
+        else replace(one, phase="unknown", role="unknown", problem="")
+        for one in last.members
+    )
+    leading = max((one for one in answered if one.role == "leader"), key=lambda one: one.term, default=None)
+    return replace(last, members=members, leader=NOBODY if leading is None else leading.member)
 
 
 def _measured(member: MemberId, before: Sample, now: Sample) -> dict[str, float]:

@@ -25,8 +25,10 @@ from etcray.support.tick_clock import wall_ms
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.protocol.commands import By, PermissionCheck, ReadKind, Right, encode_auth
 
-ANSWER_SECONDS: Final = 3.0
+ANSWER_SECONDS: Final = 2.5
 """The timeout for the members and the history, which are asked at the same time."""
+HEAD_START_SECONDS: Final = 0.5
+"""How long only the supervisor is asked for the conditions. `etcray status` waits 4 s for all answers."""
 GAP_SECONDS_MAX: Final = 120.0
 """A gateway checks conditions only on request. After a longer pause, their start times are reset."""
 
@@ -68,8 +70,13 @@ class StatusApi:
         return await asyncio.shield(self._finding)
 
     async def _find(self) -> Sequence[Condition]:
-        if (status := await self._feed.supervised()) is None:
-            return self._dated((await self._view()).conditions)
+        asked = asyncio.ensure_future(self._feed.supervised())
+        await asyncio.wait([asked], timeout=HEAD_START_SECONDS)
+        if not asked.done() or (status := asked.result()) is None:
+            own = asyncio.ensure_future(self._view())
+            if (status := await asked) is None:
+                return self._dated((await own).conditions)
+            own.cancel()
         self._dated(())
         return status.conditions
 
@@ -80,7 +87,8 @@ class StatusApi:
         statuses, seen = await asyncio.gather(
             self._context.dispatcher.statuses(ANSWER_SECONDS), self._history()
         )
-        return view_of(self._metrics.cluster_name, self._context.cluster_id, statuses, seen)
+        silent_hosts = self._context.dispatcher.silent_hosts(statuses)
+        return view_of(self._metrics.cluster_name, self._context.cluster_id, statuses, seen, silent_hosts)
 
     async def _is_root(self, by: By | None) -> bool:
         """Raises EtcdError unless the caller is a user. Any member decides, so this needs no quorum."""

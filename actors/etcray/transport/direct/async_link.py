@@ -7,6 +7,7 @@ breaks, and new calls fail while too many are unanswered. Retrying is up to the 
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import socket
 from collections.abc import Awaitable
@@ -45,6 +46,7 @@ class AsyncDirectLink:
         self.member: Final = member
         self._address = address
         self._failure = DialFailure()
+        self.silent_host = ""
         self._connection: _Connection | None = None
         self._dialling: asyncio.Task[_Connection] | None = None
         self._newest: _Connection | None = None
@@ -112,6 +114,9 @@ class AsyncDirectLink:
                     raise MemberUnreachableError(f"{address.unix_path} does not exist")
                 await connection.admitted
         except (OSError, TimeoutError) as error:
+            is_silent = isinstance(error, TimeoutError) or error.errno == errno.EHOSTUNREACH
+            has_answered = connection.was_made or is_here(address) or not is_silent
+            self.silent_host = "" if has_answered else address.host
             connection.cut()
             self._failure.note(address, OSError(str(error)))
             raise MemberUnreachableError(f"member {self.member:x}: {error}") from error
@@ -119,6 +124,7 @@ class AsyncDirectLink:
             connection.cut()
             raise
         self._failure.note(address, None)
+        self.silent_host = ""
         return connection
 
 
@@ -131,6 +137,7 @@ class _Connection(asyncio.Protocol):
         self._member = member
         self._decoder = FrameDecoder(STREAM_HANDSHAKE_BYTES_MAX)
         self._transport: asyncio.Transport | None = None
+        self.was_made = False
         self._challenged = b""
         self._claim = Claim(credentials.cluster, member, ROLE, os.urandom(NONCE_BYTES))
         self._number = 0
@@ -176,6 +183,7 @@ class _Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports do not inherit from asyncio's
         self._transport = cast(asyncio.Transport, transport)
+        self.was_made = True
         if self.is_cut:
             self._transport.abort()
             return

@@ -43,7 +43,10 @@ function quotaOf(used, quota) {
 }
 
 /** @param {Member} member */
-function roleOf({ is_leader, learner }) {
+function roleOf({ role, is_leader, learner }) {
+  if (role === "unknown") {
+    return role;
+  }
   return is_leader ? "leader" : learner ? "learner" : "follower";
 }
 

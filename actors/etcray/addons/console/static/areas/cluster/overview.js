@@ -12,7 +12,7 @@
  * @property {string} ray_node
  */
 /**
- * @typedef {Actor & { id: string, is_leader: boolean, learner: boolean, revision: number, lag: number,
+ * @typedef {Actor & { id: string, role: string, is_leader: boolean, learner: boolean, revision: number, lag: number,
  *   size_bytes: number } & Partial<Measured>} Member
  */
 /**
@@ -41,6 +41,7 @@
  * @property {boolean} healthy
  * @property {string} state
  * @property {Condition[]} conditions The worst first.
+ * @property {{ cause: string, step: string, others: Condition[], hidden: string }} diagnosis
  * @property {string} membership The current membership step.
  * @property {string} next_name
  * @property {number} seconds
@@ -64,7 +65,7 @@ const SILENT_SECONDS = 5;
 /** An actor's state, in a word or two. @param {Actor} actor */
 export function stateOf({ phase, silent_seconds, explanation }) {
   if (phase === "serving") {
-    return silent_seconds > SILENT_SECONDS ? `unresponsive for ${Math.round(silent_seconds)} s` : "serving";
+    return silent_seconds >= SILENT_SECONDS ? `unknown: no answer for ${Math.round(silent_seconds)} s` : "serving";
   }
   return explanation ? `${phase}: ${explanation}` : phase;
 }
