@@ -19,6 +19,7 @@ from etcray.config.options import LaunchOptions, applied, check_against_stored, 
 from etcray.errors import ClusterRunningError, OptionsError, PortInUseError, RayError, naming_parameters
 from etcray.launching.launch import checked, launch
 from etcray.protocol.spec import (
+    ClientApi,
     ClusterSpec,
     NodePin,
     Placement,
@@ -123,7 +124,7 @@ def test_a_port_in_use_is_found_before_anything_starts(tmp_path: Path) -> None:
         holder.listen()
         port = holder.getsockname()[1]
         with pytest.raises(PortInUseError, match="--listen"):
-            check_ports(compose_gateways(1, "127.0.0.1", port))
+            check_ports(compose_gateways(1, "127.0.0.1", port), ClientApi())
         options = LaunchOptions(name="x", data_dir=str(tmp_path), listen=f"127.0.0.1:{port}")
         with pytest.raises(PortInUseError):
             launch(options)

@@ -225,7 +225,7 @@ def test_client_commands_take_go_durations(text, seconds):
 
 
 def test_without_any_option_the_gateway_is_at_etcds_address(tmp_path, monkeypatch):
-    monkeypatch.setattr(preflight.gateways, "check_ports", lambda gateways: None)
+    monkeypatch.setattr(preflight.gateways, "check_ports", lambda gateways, api: None)
     new = in_force(launch.checked(LaunchOptions(), tmp_path)[1], LaunchOptions(), tmp_path)
     assert [gateway.endpoint for gateway in preflight.with_gateways(new, []).gateways] == ["127.0.0.1:2379"]
 

@@ -44,7 +44,7 @@ def test_both_families_are_served_and_clients_keep_their_addresses(wildcard, ipv
             for host in peers:
                 socket.create_connection((host, port)).close()
     with pytest.raises(PortInUseError):
-        check_ports([ListenAddress(host=wildcard, port=ipv6_port)])
+        check_ports([ListenAddress(host=wildcard, port=ipv6_port)], ClientApi())
 
 
 @pytest.mark.parametrize("wildcard", ["0.0.0.0", "::"])
@@ -57,7 +57,7 @@ def test_a_machine_without_ipv6_serves_ipv4(wildcard, monkeypatch):
         create(self, family, *arguments, **keywords)
 
     monkeypatch.setattr(socket.socket, "__init__", without_ipv6)
-    check_ports([ListenAddress(host=wildcard, port=0)])
+    check_ports([ListenAddress(host=wildcard, port=0)], ClientApi())
     with ServingGateway() as gateway, Client(f"127.0.0.1:{open_ports(gateway, wildcard)[0]}") as client:
         client.put("a", "1")
 

@@ -36,7 +36,12 @@ from etcray.protocol.spec import (
 )
 from etcray.support.listening import bound_socket, is_every_address
 from etcray.support.own_address import is_loopback
+from etcray.support.shell import shell_word
 from etcray_storage.protocol.limits import GATEWAYS_MAX
+
+PORTS_TRIED_MAX: Final = 100
+"""How many ports after a taken one are tried for the advice."""
+_PORT_IN_URL: Final = re.compile(r":(\d+)/?\s*(?:,|$)")
 
 FREE_PORTS: Final = range(20_000, 30_000)
 """The range from which port 0 is chosen. By default it lies between Ray's worker ports and the kernel's
@@ -224,15 +229,47 @@ def check_extra_addresses(spec: ClusterSpec, here: Sequence[GatewaySpec]) -> Non
             is_wide = is_every_address(one.host) or is_every_address(other.host)
             if one.port == other.port and (one.host == other.host or is_wide):
                 raise OptionsError(f"{one.endpoint} is needed twice: gateways take consecutive ports")
-        check_ports([one])
+        check_ports([one], spec.client_api)
         taken.append(one)
 
 
-def check_ports(gateways: Iterable[GatewaySpec | ListenAddress]) -> None:
+def check_ports(gateways: Iterable[GatewaySpec | ListenAddress], api: ClientApi) -> None:
     """Tries to bind each address on this machine. Raises PortInUseError if a port is taken, and OptionsError
-    for any other failure."""
+    for any other failure. `api` has the options that gave the addresses."""
     for gateway in gateways:
-        _try_port(gateway.host, gateway.port, reuses_address=True)
+        try:
+            _try_port(gateway.host, gateway.port, reuses_address=True)
+        except PortInUseError as error:
+            raise PortInUseError(f"{error}. {_other_port(api, gateway.host, gateway.port)}") from error
+
+
+def _other_port(api: ClientApi, host: str, taken: int) -> str:
+    """Advice with a free port in place of `taken`. It changes nothing else in the option, because the hosts
+    there decide where the gateways run. The process that has the port may be a serving cluster."""
+    count = api.gateways or 1
+    options = {
+        "listen": api.listen if api.listen not in ("", AUTO) else f":{PORT_DEFAULT}",
+        "listen-client-http-urls": api.listen_client_http_urls,
+        "listen-metrics-urls": api.listen_metrics_urls,
+        "listen-sql": api.listen_sql,
+    }
+    given = [(flag, int(port)) for flag, text in options.items() for port in _PORT_IN_URL.findall(text)]
+    below = [(flag, port) for flag, port in given if port <= taken < port + count]
+    flag, old = max(below, key=lambda one: one[1], default=given[0])
+    planned = {port + offset for _, port in given for offset in range(count)}
+    for new in range(taken + 1, min(taken + PORTS_TRIED_MAX, 65536 - count + 1)):
+        if all(port not in planned and _is_free(host, port) for port in range(new, new + count)):
+            value = re.sub(rf":0*{old}(?=/?\s*(,|$))", f":{new}", options[flag])
+            return f"Choose another port, such as with `--{flag} {shell_word(value)}`"
+    return f"Choose another port in --{flag}"
+
+
+def _is_free(host: str, port: int) -> bool:
+    try:
+        bound_socket(host, port, reuses_address=True).close()
+    except OSError:
+        return False
+    return True
 
 
 def _try_port(host: str, port: int, *, reuses_address: bool) -> None:
@@ -241,6 +278,5 @@ def _try_port(host: str, port: int, *, reuses_address: bool) -> None:
     except OSError as error:
         where = endpoint_of(host, port)
         if error.errno == errno.EADDRINUSE:
-            advice = "Stop it, or choose other ports with --listen HOST:PORT"
-            raise PortInUseError(f"another process listens on {where}. {advice}") from error
+            raise PortInUseError(f"another process listens on {where}") from error
         raise OptionsError(f"cannot listen on {where}: {error.strerror or error}") from error

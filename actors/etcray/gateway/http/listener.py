@@ -329,9 +329,7 @@ class HttpServer:
 def listen_advice(host: str, port: int, error: OSError) -> str:
     where = endpoint_of(host, port)
     if error.errno == errno.EADDRINUSE:
-        return (
-            f"cannot listen on {where}: the port is in use. Stop what listens there, or choose another port"
-        )
+        return f"cannot listen on {where}: the port is in use. Choose another port"
     if error.errno == errno.EACCES:
         return f"cannot listen on {where}: not permitted. Choose a port above 1023"
     return f"cannot listen on {where}: {error.strerror or error}. Choose an address of this machine"

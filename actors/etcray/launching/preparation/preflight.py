@@ -28,7 +28,6 @@ from etcray.protocol.spec import ClusterSpec, GatewaySpec, gateway_actor_name
 from etcray.protocol.tuning import WRITTEN_WARNING, Durability
 from etcray.runtime import inventory, ray_runtime
 from etcray.supervisor.placement.matching import pin_of, place_members, suited
-from etcray.support.job_paths import is_object_url
 from etcray.support.shell import shell_word
 from etcray_storage.errors import DataDirectoryError
 
@@ -88,7 +87,7 @@ def _check_backup_directory(facts: Facts, start: Start, nodes: list[dict[str, An
     """A location that is already in use stops no start, because its share may only be down."""
     location, stored = location_of(start.spec), facts.disks.stored
     is_used = (stored and location_of(stored) == location) or (facts.backups and facts.backups.has_manifests)
-    if location and not is_object_url(location) and not is_used and not facts.is_dry_run:
+    if location and not is_used and not facts.is_dry_run:
         pins = {member.pin for member in start.spec.members}
         homes = {one["NodeID"] for one in nodes if pin_of(one) in pins}
         if nodes and nodes[0]["NodeID"] in homes:
@@ -129,6 +128,6 @@ def with_gateways(
     # Gateways that have outlived their supervisor hold their ports, and are taken over.
     if not (nodes and ray_runtime.actor_names(gateway_actor_name(spec.name, ""))):
         local = [one for one in spec.gateways if not here or (one.pin and one.pin.address == here.address)]
-        gateways.check_ports(local)
+        gateways.check_ports(local, spec.client_api)
         gateways.check_extra_addresses(spec, local)
     return spec

@@ -1,4 +1,5 @@
-"""The sentences for `reasons`. No advice deletes data, and each can be followed literally."""
+"""The sentences for `reasons`. Advice can be followed literally, and deletes no data. It stops a
+serving cluster only as the last choice, for someone who wants to replace that cluster."""
 
 from __future__ import annotations
 
@@ -18,9 +19,10 @@ from etcray_storage.errors import DataDirectoryError
 if TYPE_CHECKING:
     from etcray_storage.backup.overview import Overview
 
-RESTART_RAY: Final = (
-    "Ray on those machines (`ray stop`, then `ray start --address`), and run `etcray up` again. The members "
-    "keep their data"
+_LEAVE_QUORUM: Final = (
+    "Nothing was started: leave it running, and keep using it. Check --address, and bring back the head with "
+    "its state. If that state is lost, moving to this Ray takes a short outage, at a time of your choice: "
+    'see "After a restart of the head" in failures.md'
 )
 _DRILL: Final = (
     "To try a restore beside it, add `--drill :PORT` to `etcray up`. For a copy that keeps its data, "
@@ -58,7 +60,7 @@ def _in_use(reason: reasons.InUse) -> Exception:
             advice = _advice_if_running(options, is_in_ray=False)
             return ClusterRunningError(f"{_runs(options.name)}, {where}. {advice}")
         case reasons.RunsOutsideRay(survivors):
-            return ClusterRunningError(f"{survivors}. Restart {RESTART_RAY}")
+            return ClusterRunningError(f"{survivors}. {_LEAVE_QUORUM}")
         case reasons.SupervisorSilent(name):
             return NotReadyError(
                 f"{_runs(name)} in this Ray, but its supervisor does not answer yet: try again"
@@ -108,7 +110,8 @@ def _wrong_disks(reason: reasons.WrongDisks) -> Exception:
         case reasons.UnreadNodes(name, directory, unread):
             return DataDirectoryError(
                 f"refusing to create cluster {name!r}, as {directory} cannot be read on "
-                f"{'; '.join(unread)}. Repair or stop that Ray node, and try again"
+                f"{'; '.join(unread)}. Whether it has this cluster's data is unknown: repair that Ray node, "
+                "and try again"
             )
         case reasons.NoSingleCluster():
             return OptionsError(_list_of_clusters(reason))
@@ -277,7 +280,10 @@ def _cluster_note(note: reasons.ClusterNote) -> str:
                 f"{description}. --cluster-id {other_id} selects that one instead"
             )
         case reasons.MembersOutsideRay(survivors):
-            return f"warning: {survivors}. Restart Ray on those machines, so that their members can rejoin"
+            return (
+                f"warning: {survivors}. Those members rejoin once their machines join this Ray. First check "
+                "with `etcray status` there that they still have no quorum"
+            )
         case reasons.NewCluster(directory, neighbours):
             names = ", ".join(sorted({one.name for one in neighbours}))
             beside = f", beside the data of {names}" if names else ""

@@ -15,7 +15,7 @@ STILL_HEARD: Final = "Ray has lost its node, but the leader still hears from it:
 def only_a_copy(pin: NodePin) -> str:
     return (
         f"its data on {pin.hostname} ({pin.name}) is a copy whose original may be in use, so it waits until "
-        "the other members have a leader. Bring back the missing machines; if they are lost, use "
+        "the other members have a leader. Bring back the missing machines. Only if their disks are lost, use "
         "`etcray recover`"
     )
 
