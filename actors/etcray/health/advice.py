@@ -75,8 +75,8 @@ STEPS: Final[dict[tuple[Kind, ...], str]] = {
     (kinds.GATEWAY_DOWN,): _IF_IT_LASTS,
     (kinds.CRASH_LOOP,): "Read `etcray logs {first}`",
 }
-"""The next step for a root cause, the first kind, while conditions of the other kinds hold. It takes the place
-of the cause's own advice. The first row that fits counts."""
+"""The next step for a root cause, the first kind, while conditions of the other kinds hold. It takes the
+place of the cause's own advice. The first row that fits counts."""
 
 
 def awaited_by(one: Condition, conditions: Sequence[Condition]) -> list[Condition]:

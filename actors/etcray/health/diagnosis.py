@@ -120,8 +120,8 @@ def diagnose(found: Iterable[Condition], *, is_observed: bool = True) -> Diagnos
 
 
 def _first_causes(conditions: tuple[Condition, ...]) -> tuple[Condition, ...]:
-    """The root causes of the worst condition, or of the one that its advice waits for. Others of the same kind and
-    with the same advice are named with them."""
+    """The root causes of the worst condition, or of the one that its advice waits for. Others of the
+    same kind and with the same advice are named with them."""
     if not conditions or not conditions[0].needs_person:
         return ()
     roots = causes.roots_of(conditions[0], conditions)
