@@ -82,7 +82,8 @@ def is_failure(event: Event) -> bool:
 
 def _excuses(declared: Event, event: Event) -> bool:
     wanted = {"of": "died"} | declared.fields
-    if wanted["of"] and event.event not in wanted["of"].split(","):
+    kind = "died" if event.event == "hung" else event.event  # the supervisor ends an actor that hangs
+    if wanted["of"] and kind not in wanted["of"].split(","):
         return False
     if not re.search(wanted.get("matching", ""), event.line):
         return False

@@ -153,7 +153,7 @@ def test_a_gateway_and_a_history_that_hang_are_restarted(cluster: Cluster) -> No
     assert all(hung), "a signal to process 0 would stop this test"
     try:
         for process in hung:
-            failures.expect("died", matching="because it hung", process=process)
+            failures.expect("died", matching=" hung .*because it hung", process=process)
             send(process, signal.SIGSTOP)
         wait_for(lambda: all(map(is_gone, hung)), "the end of the hung processes", 120)
     finally:

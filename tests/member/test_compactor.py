@@ -75,6 +75,8 @@ def test_a_cluster_compacts_by_itself(tmp_path: Path) -> None:
         wait_for(lambda: cluster.leader().status().compact_revision == newest or None, "a compaction")
         assert cluster.get(b"key") == b"5"
         assert cluster.leader().status().compaction_due == newest
+        line = f' compacted revision={newest} reason="automatic: '
+        wait_for(lambda: any(line in log.read_text() for log in tmp_path.rglob("events.log")), "its event")
 
 
 def test_a_leader_does_not_compact_until_it_has_applied_the_newest_settings(tmp_path: Path) -> None:

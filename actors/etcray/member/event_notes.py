@@ -51,6 +51,9 @@ class EventNotes:
     def stalled(self, what: str) -> None:
         self._log.note("stalled", what=what)
 
+    def compacted(self, revision: int, reason: str) -> None:
+        self._log.note("compacted", revision=revision, reason=reason)
+
     def disk_is_full(self) -> None:
         self._log.note("disk_full")
 

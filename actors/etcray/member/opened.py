@@ -240,6 +240,7 @@ class OpenMember:
             clock,
             lambda: self.storage.tables.size_in_use_bytes,
             lambda: self.row_feed.progress.position if cluster.history else NOTHING_UNREAD,
+            self._notes.compacted,
         )
         write_seconds_max = PROPOSAL_WRITE_SECONDS_MAX[cluster.transport]
         self.calls = Calls(

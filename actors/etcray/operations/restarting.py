@@ -22,7 +22,7 @@ from etcray.protocol.spec import (
     supervisor_actor_name,
 )
 from etcray.protocol.status import ActorReport, ClusterStatus, HistoryReport, MemberReport
-from etcray.runtime import ray_runtime
+from etcray.runtime import ray_deaths, ray_runtime
 from etcray.support.event_log import PLANNED_STOP, add_to_failure_log
 from etcray_storage.protocol import versions
 
@@ -57,7 +57,7 @@ def restart(cluster: Cluster, seconds: float, report: Callable[[str], None], *, 
         report(raise_warning(status.cluster_version))
     if holds:
         cluster.configure(hold_cluster_version=True)
-    _announce(status.supervisor.process_id)
+    _announce(status, ray_deaths.SUPERVISOR, status.supervisor.process_id)
     _end(cluster, "the supervisor", supervisor_actor_name(cluster.name), report, is_kept_by_ray=True)
     before = status.supervisor.process_id
     _wait(cluster, "the supervisor", seconds, lambda now: now.supervisor.process_id not in (0, before))
@@ -115,8 +115,9 @@ def _replace(
     cluster: Cluster, old: ActorReport, actor: str, seconds: float, report: Callable[[str], None]
 ) -> None:
     # It may have crashed and been restarted since the rolling restart began.
-    earlier = {old.process_id, *(now.process_id for now in cluster.status().actors if now.name == old.name)}
-    _announce(old.process_id)
+    before = cluster.status()
+    earlier = {old.process_id, *(now.process_id for now in before.actors if now.name == old.name)}
+    _announce(before, old.name, old.process_id)
     _end(cluster, old.name, actor, report)
 
     def is_back(status: ClusterStatus) -> bool:
@@ -142,8 +143,12 @@ def _is_there(actor: ActorReport) -> bool:
     return actor.phase == "serving" and bool(actor.process_id) and not is_behind
 
 
-def _announce(process_id: int) -> None:
+def _announce(status: ClusterStatus, name: str, process_id: int) -> None:
+    """Say that the end of this process is no failure."""
     add_to_failure_log(time.time(), "restart", PLANNED_STOP, {"process": process_id})
+    supervisor = ray_runtime.find_actor(supervisor_actor_name(status.name))
+    if supervisor is not None and status.supervisor.takes_restart_plans:
+        ray_runtime.wait_for([supervisor.plan_restart.remote(name)], ray_runtime.STATUS_SECONDS)
 
 
 def _end(

@@ -74,6 +74,24 @@ def unreported(cluster: str) -> list[Death]:
     return [death for death in current if death not in reported]
 
 
+def plan_restart(cluster: str) -> None:
+    """Tell the next supervisor that this one ends on purpose. Raises as `store`."""
+    ray_private.put_in_head(_key(cluster) + b"/planned", b"1", HEAD_SECONDS)
+
+
+def take_planned_restart(cluster: str) -> bool:
+    """Whether the previous supervisor has called `plan_restart`. False if the head does not tell."""
+    import ray
+
+    key = _key(cluster) + b"/planned"
+    try:
+        if is_planned := ray_private.get_from_head(key, HEAD_SECONDS) == b"1":
+            ray_private.put_in_head(key, b"0", HEAD_SECONDS)
+    except (ray.exceptions.RayError, RayError):
+        return False
+    return is_planned
+
+
 def death_of(process: ActorProcess, ended: WorkerExit | None, node: Mapping[str, Any]) -> Death | None:
     """None if the process lives, or if `ray.kill` has ended it, as etcray does to stop an actor."""
     if ended is not None and "ray.kill" in ended.detail:

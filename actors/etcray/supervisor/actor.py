@@ -14,9 +14,10 @@ from etcray.health.supervised import with_delays
 from etcray.protocol.goals import Forecast, decode_goal, encode_forecast
 from etcray.protocol.spec import cluster_directory, decode_spec, encode_spec
 from etcray.protocol.status import encode_status
-from etcray.runtime import succession
+from etcray.runtime import ray_deaths, succession
 from etcray.supervisor.control_loop import ControlLoop
 from etcray.supervisor.deaths import Deaths
+from etcray.supervisor.lifecycle import ROLLING_RESTART
 from etcray.supervisor.membership.controller import PendingGoal
 from etcray.supervisor.membership.forecast import forecast_for
 from etcray.supervisor.placement.autoscaling import Autoscaling
@@ -60,7 +61,9 @@ class Supervisor:
         self._stopping = threading.Event()
         self._stop_lock = threading.Lock()
         self._report, self._reported_at = self._loop.status(), time.monotonic()
-        if is_restarted:
+        if is_restarted and ray_deaths.take_planned_restart(first.name):
+            self._log.note("restarted", who="supervisor", reason=ROLLING_RESTART)
+        elif is_restarted:
             self._deaths.note("died", who="supervisor", reason="Ray has restarted it", process=0)
         self._log.note("opened", process=os.getpid())
         self._log.start(self._log_membership_step)
@@ -91,6 +94,13 @@ class Supervisor:
     def scan_again(self) -> None:
         """Called after `etcray delete`, so that the status no longer lists what it has deleted."""
         self._loop.leftovers.scan_again()
+
+    def plan_restart(self, name: str) -> None:
+        """Called before a rolling restart ends the actor of this name in the status, or the supervisor."""
+        if name == ray_deaths.SUPERVISOR:
+            ray_deaths.plan_restart(self._spec_store.identity.name)
+        else:
+            self._loop.lifecycle.plan_restart(name)
 
     def reach(self, goal: bytes, seconds: float) -> str:
         """Pursue a membership goal for at most `seconds`. Returns an empty string once it is reached, else

@@ -6,8 +6,9 @@ import dataclasses
 
 import msgspec
 
+from etcray.health.planned import PlannedSteps, Steps
 from etcray.health.starting import HandOvers, Start
-from etcray.health.supervised import assess, conclude
+from etcray.health.supervised import assess, conclude, of_hosts
 from etcray.health.timeline import Timeline
 from etcray.protocol.spec import ClusterSpec
 from etcray.protocol.status import ClusterStatus
@@ -21,7 +22,7 @@ from etcray.supervisor.placement.autoscaling import Usage
 from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.push import Pusher
 from etcray.supervisor.records import GatewayRecord, MemberRecord, members_of, records_of
-from etcray.supervisor.report import make_report, observe, with_broken_links
+from etcray.supervisor.report import make_report, observe, silent_hosts, with_broken_links
 from etcray.supervisor.runtime import Runtime
 from etcray.supervisor.settings import SettingsController
 from etcray.supervisor.spec_store import SpecStore
@@ -50,6 +51,7 @@ class ControlLoop:
         self._links = Links(store.settings.timing.election_seconds)
         self._timeline = Timeline()
         self._start = Start(self.lifecycle.clock())
+        self._planned = PlannedSteps()
         self._hand_overs = HandOvers()
         self._pusher = Pusher(self.lifecycle, store, self._histories)
 
@@ -87,6 +89,7 @@ class ControlLoop:
         seen = dataclasses.replace(
             observe(self.lifecycle, report, membership.facts),
             has_fixed_gateways=spec.gateway_plan is None,
+            are_settings_known=self.settings.are_known,
             copies=histories.count(),
             without_settings=self._pusher.without_settings(),
             spec_problem=self.spec_store.problem,
@@ -95,7 +98,11 @@ class ControlLoop:
         )
         now = self.lifecycle.clock()
         found = self._start.without_false_alarms(assess(report, seen), report, now)
+        restarting = [one.name for one in self.lifecycle.records.values() if one.state.is_restarting(now)]
+        steps = Steps(restarting, membership.changes_voters)
+        found = self._planned.without_false_alarms(found, report, steps, now)
         found = self._hand_overs.without_false_alarms(found, report, now)
+        found += of_hosts(silent_hosts(self.lifecycle), found) if found else ()
         return conclude(report, self._timeline.update(found, now, wall_ms()))
 
     def stop(self) -> None:

@@ -65,6 +65,7 @@ CPU."""
 STOP_CALL_SECONDS: Final = 15.0
 """A member that takes longer to stop is killed. That is safe: its log has everything that it acknowledged."""
 RESTART_SECONDS: Final = 2.0
+ROLLING_RESTART: Final = "a rolling restart"
 _SILENT_NODE: Final = "its Ray node does not answer"
 
 T = TypeVar("T")
@@ -203,6 +204,12 @@ class Lifecycle:
             runtime.kill_actor(record.handle)
             record.handle = None
         runtime.wait_for_exit([r.process_id for r in living if r.process_id and r.is_placed_on(self.node)])
+
+    def plan_restart(self, name: str) -> None:
+        """Take the next end of the actor's process for a step of a rolling restart. Any thread may call
+        this."""
+        if (record := self.records.get(name)) is not None:
+            record.state.plan_restart(self.clock())
 
     def note_drains(self, live_nodes: Collection[str], draining: Collection[str]) -> None:
         """Mark the members whose nodes are being drained. A member whose node has ended keeps its mark."""
@@ -344,7 +351,7 @@ class Lifecycle:
                 symptom = "it answers neither the supervisor nor the leader" if is_silent else ""
             member.has_progressed = False
             if member.sickness.observe(now, bool(symptom and leaders and has_head), election_seconds):
-                self._on_death(member, f"it was restarted because {symptom}")
+                self._on_death(member, f"it was restarted because {symptom}", "hung")
 
     def _restart_hung(self, now: float, *, has_head: bool) -> None:
         """See `hanging`. Each node has one look at a time."""
@@ -358,7 +365,7 @@ class Lifecycle:
             if hanging.hangs:
                 problem = f"it was restarted because it hung for {seconds:.0f} s"
                 hanging.restarted(now)
-                self._on_death(record, problem)
+                self._on_death(record, problem, "hung")
                 record.state.postponed(problem, now + KILL_SECONDS)
             elif is_due and has_head and not record.is_stranded and record.placed_on not in occupied:
                 occupied.add(record.placed_on)
@@ -571,14 +578,18 @@ class Lifecycle:
         if is_copy:
             record.state.postponed(problem, now)
 
-    def _on_death(self, record: ActorRecord, problem: str) -> None:
-        record.state.died(problem, self.clock())
+    def _on_death(self, record: ActorRecord, problem: str, event: str = "died") -> None:
+        is_planned = event == "died" and record.state.is_end_planned(self.clock())
+        record.state.died("" if is_planned else problem, self.clock())
         if isinstance(record, MemberRecord):
             # Sent first: if it was the leader, the election starts before any timeout.
             for other in self.serving():
                 self.call(other, calls.MEMBER_DIED, record.spec.id)
-        output = self._runtime.output_of(record.process_id) if record.is_placed_on(self.node) else ""
-        self._note("died", who=record.name, reason=problem, output=output, process=record.process_id)
+        if is_planned:
+            self._note("restarted", who=record.name, reason=ROLLING_RESTART, process=record.process_id)
+        else:
+            output = self._runtime.output_of(record.process_id) if record.is_placed_on(self.node) else ""
+            self._note(event, who=record.name, reason=problem, output=output, process=record.process_id)
         self._clean_up(record)
 
     def _clean_up(self, record: ActorRecord) -> None:

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
+from math import inf
 from typing import Final
 
 PAUSE_FIRST_SECONDS: Final = 0.1
@@ -29,6 +30,11 @@ REFUSED_PAUSE_SECONDS: Final = 30.0
 
 STEADY_SECONDS: Final = 10.0
 """An actor that has served this long counts as healthy, and its backoff is reset."""
+
+PLANNED_SECONDS: Final = 60.0
+SETTLING_SECONDS: Final = 10.0
+"""A planned restart raises no alarm for `PLANNED_SECONDS`, and for at most `SETTLING_SECONDS` after the new
+process has opened, in which it rejoins the others."""
 
 
 class Phase(StrEnum):
@@ -59,6 +65,9 @@ class ActorState:
     generation: int = 0
     """The number of times the actor was created. Results from an earlier generation are dropped."""
     last_answer: float = 0.0
+    planned_generation: int = 0
+    """The generation that a rolling restart ends."""
+    planned_until: float = -inf
 
     @property
     def is_alive(self) -> bool:
@@ -72,6 +81,17 @@ class ActorState:
     def is_current(self, generation: int) -> bool:
         """Whether this generation of the actor is still alive."""
         return self.generation == generation and self.is_alive
+
+    def plan_restart(self, now: float) -> None:
+        """Record that a rolling restart is about to end the actor's process."""
+        self.planned_generation, self.planned_until = self.generation, now + PLANNED_SECONDS
+
+    def is_restarting(self, now: float) -> bool:
+        """Whether a planned restart is under way, and has met no failure."""
+        return now < self.planned_until
+
+    def is_end_planned(self, now: float) -> bool:
+        return self.is_restarting(now) and self.generation == self.planned_generation
 
     def created(self, now: float) -> None:
         assert not self.is_alive, f"created while {self.phase}"
@@ -88,6 +108,7 @@ class ActorState:
     def opened(self, now: float) -> None:
         assert self.phase is Phase.OPENING, f"opened while {self.phase}"
         self.phase, self.since, self.last_answer = Phase.SERVING, now, now
+        self.planned_until = min(self.planned_until, now + SETTLING_SECONDS)
 
     def failed(self, call: str, problem: str) -> None:
         """Record that a call failed and will be retried."""
@@ -104,6 +125,8 @@ class ActorState:
         """Record that the actor's process ended or will never start. Idempotent."""
         if not self.is_alive:
             return
+        if not self.is_end_planned(now):
+            self.planned_until = -inf
         self._reset_backoff_if_steady(now)
         self.deaths_in_a_row += 1
         self.phase, self.since = Phase.WAITING, now
@@ -112,7 +135,7 @@ class ActorState:
     def refused(self, problem: str, now: float) -> None:
         """Record that the actor cannot be created or opened. The caller kills it."""
         assert self.phase is not Phase.SERVING, f"refused while {self.phase}"
-        self.phase, self.since = Phase.REFUSED, now
+        self.phase, self.since, self.planned_until = Phase.REFUSED, now, -inf
         self.postponed(problem, now + REFUSED_PAUSE_SECONDS)
 
     def _reset_backoff_if_steady(self, now: float) -> None:

@@ -54,7 +54,7 @@ TEXT_MAX: Final = 8_192
 """The maximum length of a field's value, in characters."""
 
 FAILURE_LOG: Final = "ETCRAY_FAILURE_LOG"
-FAILURES: Final = frozenset({"died", "failed", "cannot_open", "request_failed", "internal_error"})
+FAILURES: Final = frozenset({"died", "hung", "failed", "cannot_open", "request_failed", "internal_error"})
 """The events that are copied to the failure log."""
 PLANNED_STOP: Final = "planned_stop"
 """Written only to the failure log: a rolling restart is about to end the named `process`."""

@@ -111,7 +111,7 @@ class World:
         """The members that have run on a draining node."""
 
     def note(self, event: str, **fields: object) -> None:
-        if event == "died" and "it hung" in str(fields["reason"]):
+        if event == "hung" and "it hung" in str(fields["reason"]):
             self._check_hung(fields["who"])
         if event == "internal_error":
             raise ViolationError(fields["reason"])

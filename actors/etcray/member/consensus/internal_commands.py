@@ -49,15 +49,18 @@ class InternalCommands:
         self._proposed_at.clear()
         return False
 
-    def propose(self, what: Hashable, kind: CommandKind, request: bytes) -> None:
-        """Propose a command, unless one with the same `what` was proposed within `REPEAT_SECONDS`."""
+    def propose(self, what: Hashable, kind: CommandKind, request: bytes) -> bool:
+        """Propose a command, unless one with the same `what` was proposed within `REPEAT_SECONDS`. Returns
+        whether it was proposed."""
         now = self._clock()
         last = self._proposed_at.get(what)
         if last is not None and now < last + REPEAT_SECONDS:
-            return
+            return False
         self._proposed_at[what] = now
         batch = Batch(INTERNAL_SESSION, next(self._sequences), 0, bytes([kind]), [request])
         try:
             self._driver.propose(encode_payload(Payload(self._time_ms(), [encode_batch(batch)])))
         except (NotLeaderError, ProposalDroppedError):
             self._proposed_at.pop(what, None)  # another thread may have cleared it
+            return False
+        return True

@@ -4,6 +4,7 @@ quotas and auto-compaction."""
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.cluster_version import PeerVersions
@@ -24,6 +25,9 @@ from etcray_storage.protocol.commands import (
 )
 from etcray_storage.protocol.types import MemberId
 
+_FOR_SPACE: Final = "automatic: old revisions took too much of the quota or the memory"
+_FOR_RETENTION: Final = "automatic: older revisions are beyond --auto-compaction-retention"
+
 
 class LeaderDuties:
     """Every member polls them, and only the leader proposes."""
@@ -38,9 +42,10 @@ class LeaderDuties:
         clock: Callable[[], float],
         used_bytes: Callable[[], int],
         history_position: Callable[[], int],
+        on_compacted: Callable[[int, str], None] = lambda _revision, _reason: None,
     ) -> None:
         """`used_bytes` is what the quota counts. `history_position` is the last revision that the history
-        needs no more."""
+        needs no more. `on_compacted` is called once a compaction that this member proposed is applied."""
         self.member = member
         self.applier = applier
         self.alarms = alarms
@@ -49,6 +54,9 @@ class LeaderDuties:
         self._clock = clock
         self._used_bytes = used_bytes
         self._history_position = history_position
+        self._on_compacted = on_compacted
+        self._compacting: tuple[int, str] | None = None
+        """The revision and the reason of the compaction that was proposed last, until it is applied."""
         self._settling = pressure.Settling(clock())
         self._reads = pressure.Reads()
         self._followed_at = clock()
@@ -71,6 +79,7 @@ class LeaderDuties:
         self._raise_version(machine)
         now = self._clock()
         self._settling.note(now, machine.revision)
+        self._report_compaction(machine.compact_revision)
         at = self.compactor.due(now, machine.revision, machine.compact_revision)
         if not self._commands.leads:
             self._followed_at = now
@@ -78,7 +87,14 @@ class LeaderDuties:
             at = self._needed_compaction(machine, now)
         if at is not None and self._commands.leads and not self._lacks_settings:
             request = CompactionRequest(revision=at).SerializeToString()
-            self._commands.propose("compaction", CommandKind.COMPACT, request)
+            if self._commands.propose("compaction", CommandKind.COMPACT, request):
+                self._compacting = at, _FOR_SPACE if self._upkeep.compacts_when_needed else _FOR_RETENTION
+
+    def _report_compaction(self, compact_revision: int) -> None:
+        if self._compacting is not None and compact_revision >= self._compacting[0]:
+            if compact_revision == self._compacting[0]:  # otherwise a client has compacted further
+                self._on_compacted(*self._compacting)
+            self._compacting = None
 
     def _needed_compaction(self, machine: StateMachine, now: float) -> int | None:
         freeable, read = machine.freeable, self._reads.note(now, machine.take_oldest_read())

@@ -15,7 +15,17 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from etcray.protocol.goals import Add, Change, Goal, HandOver, RecordIntents, Replace, StartActor, StopActor
+from etcray.protocol.goals import (
+    Add,
+    Change,
+    Goal,
+    HandOver,
+    RecordIntents,
+    Replace,
+    Resize,
+    StartActor,
+    StopActor,
+)
 from etcray.protocol.member import (
     Outcome,
     ProposeReply,
@@ -59,21 +69,19 @@ UNFIT_SECONDS: Final = 600.0
 """A node is avoided for this long after a new member fell sick there before its promotion. It is also
 avoided after one was refused there, or died repeatedly, until that member opens."""
 
-_TRANSIENT: Final = frozenset(
-    {
-        errors.LEARNER_NOT_READY.number,
-        errors.UNHEALTHY.number,
-        errors.TOO_MANY_LEARNERS.number,
-        errors.MEMBER_NOT_ENOUGH_STARTED.number,
-        errors.TIMEOUT.number,
-        errors.NO_LEADER.number,
-        errors.LEADER_CHANGED.number,
-        errors.MEMBER_EXIST.number,
-        errors.PEER_URL_EXIST.number,
-    }
-)
-"""Errors that mean that the cluster is not ready for the change, or that the change was already made. All
-others are final."""
+_AWAITED: Final = {
+    errors.LEARNER_NOT_READY.number: "waiting for it to catch up with the leader",
+    errors.UNHEALTHY.number: "waiting until the leader has been in contact with the voters for a while",
+    errors.TOO_MANY_LEARNERS.number: "waiting until another learner is promoted or removed",
+    errors.MEMBER_NOT_ENOUGH_STARTED.number: "waiting for more members to start",
+    errors.TIMEOUT.number: "waiting for the leader",
+    errors.NO_LEADER.number: "waiting for a leader",
+    errors.LEADER_CHANGED.number: "waiting for the new leader",
+    errors.MEMBER_EXIST.number: "waiting for the new member list",
+    errors.PEER_URL_EXIST.number: "waiting for the new member list",
+}
+"""Errors that mean that the cluster is not ready for the change, or that the change was already made, with
+the words for that wait. All others are final."""
 
 
 @dataclass(slots=True, eq=False)
@@ -130,7 +138,7 @@ class MembershipController:
         self.doing = ""
         """See `Plan.doing`."""
         self.problem = ""
-        """Why the last change was refused, while it is tried again."""
+        """What the current change waits for, or why it was refused, while it is tried again."""
         self._unplaced: MemberId | None = None
         """The member for which no node was found, if that was the last `problem`."""
         self.next_name = ""
@@ -142,6 +150,16 @@ class MembershipController:
     def described(self) -> str:
         """The current step, and what blocks it."""
         return "; ".join(text for text in (self.doing, self.problem) if text)
+
+    @property
+    def changes_voters(self) -> bool:
+        """Whether a resize, a replacement or a move is under way, and has a node for its new member."""
+        facts = self.facts
+        if facts is None or self._unplaced is not None:
+            return False
+        has_successor = any(facts.member(one.predecessor) is not None for one in facts.voters)
+        is_asked = isinstance(facts.goal, Resize | Replace) and bool(self.doing)
+        return is_asked or has_successor or (bool(facts.vacancy) and bool(facts.learners))
 
     # --- goals --------------------------------------------------------------------------------
 
@@ -206,6 +224,8 @@ class MembershipController:
             self._follow(decided, pending, now, facts)
 
     def _follow(self, decided: Plan, pending: PendingGoal | None, now: float, facts: Facts) -> None:
+        if decided.doing != self.doing and self._unplaced is None:
+            self.problem = ""
         self.doing = decided.doing
         would_end = bool(decided.refusal) or decided.is_done
         if pending is not None and would_end and facts.leader not in pending.refreshed:
@@ -536,7 +556,7 @@ class MembershipController:
             return
 
         def on_status() -> None:
-            in_flight.until = self._lifecycle.clock() + (RETRY_SECONDS if self.problem else 0.0)
+            in_flight.until = self._lifecycle.clock() + (RETRY_SECONDS if number else 0.0)
 
         number = _error_number(reply)
         in_flight.until = self._lifecycle.clock() + (RETRY_SECONDS if number is None else CHANGE_SECONDS)
@@ -552,15 +572,16 @@ class MembershipController:
         if number == 0:
             self.problem, self._refused = "", None
             return
-        self.problem, self._unplaced = error_by_number(number).message, None
-        pending = self._first_pending()
-        if number in _TRANSIENT or pending is None:
+        self.problem, self._unplaced = _AWAITED.get(number, ""), None
+        if number in _AWAITED:
             return
-        if self._refused == change:
+        if self._refused != change:
+            self._refused = change
+            return
+        self.problem = error_by_number(number).message
+        if (pending := self._first_pending()) is not None:
             self._refused = None
             self._end(pending, self.problem)
-        else:
-            self._refused = change
 
 
 def _error_number(reply: ProposeReply | TransferReply | CallError) -> int | None:
