@@ -36,7 +36,6 @@ from tests.addons.migration.test_follow import (
     write,
 )
 from tests.storage.bbolt.etcd_files import each_tool
-from tests.suites import seeds
 from tests.waiting import wait_for
 
 __all__ = ["etcd", "short_syncer_pauses", "source"]
@@ -244,7 +243,7 @@ def test_a_migration_refuses_a_dropped_value(source, target):
         migrate(source, target)
 
 
-@pytest.mark.parametrize("seed", seeds(1, long=3))
+@pytest.mark.parametrize("seed", range(3))
 def test_a_private_file_reads_back_at_any_offset(seed):
     choose, content = random.Random(seed), b""
     with closing(spool.PrivateFile()) as file:
