@@ -45,6 +45,8 @@ def start(hosts, shared):
     unshared = hosts.start(1, "etcray", "up", *where, *placed, "--backup-dir", str(hosts.directory / "b"))
     assert "is not shared" in "".join(unshared.communicate(timeout=120))
     hosts.run(1, "etcray", "up", *where, *backups, *placed, "--auto-tls", "--detach")
+    unshared = hosts.start(1, "etcray", "config", "set", "--name=jobs", f"backup-dir={hosts.directory}/b")
+    assert "is not shared" in "".join(unshared.communicate(timeout=120))
 
 
 def test_sql_and_backups_outlive_the_machine_of_the_history(hosts, tmp_path):

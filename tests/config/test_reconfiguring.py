@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -13,6 +15,7 @@ from etcray.config.settings import changed
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.operations import reconfiguring
 from etcray.protocol.spec import encode_spec
+from etcray.runtime import inventory
 from tests.cli.test_running_clusters import STATUS
 from tests.config.test_spellings import NEW
 
@@ -85,3 +88,28 @@ def test_a_wrong_word_for_no_limit_is_told_the_right_one(monkeypatch: pytest.Mon
         reconfigured(monkeypatch, "0.4.0", history_retention_prefix="/config/=never")
     with pytest.raises(OptionsError, match="write off"):
         reconfigured(monkeypatch, "0.4.0", history_retention_age="forever")
+
+
+@pytest.mark.slow
+def test_a_new_backup_directory_must_be_shared(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    def run(function: Any, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Node b misses every file."""
+        assert "dead" not in arguments
+        return {node: node == "b" or function(*one) for node, one in arguments.items()}
+
+    monkeypatch.setattr(reconfiguring.ray_runtime, "wait_for", lambda calls, seconds: calls)
+    monkeypatch.setattr(inventory, "run", run)
+    supervisor, options = Mock(), options_from({"backup_dir": str(tmp_path)})
+    supervisor.spec.remote.return_value = encode_spec(NEW)
+    supervisor.change_settings.remote.return_value = [], ""
+
+    def reconfigure(*nodes: str) -> None:
+        members = tuple(replace(STATUS.members[0], ray_node=n, node=n, ready=n != "dead") for n in nodes)
+        reconfiguring.reconfigure(supervisor, replace(STATUS, members=members), options, 1)
+
+    with pytest.raises(OptionsError, match="written on a is missing on b"):
+        reconfigure("a", "b", "c")
+    assert not supervisor.change_settings.remote.called
+    reconfigure("dead", "a", "c")
+    assert supervisor.change_settings.remote.called
+    assert not list(tmp_path.iterdir())

@@ -13,11 +13,13 @@ from etcray.launching.facts import Disks, Facts
 from etcray.launching.inspection import gathering
 from etcray.launching.inspection.inquiry import Inquiry
 from etcray.launching.launch import accepted
+from etcray.launching.preparation.shared_directory import check_shared
 from etcray.launching.rules import wording
 from etcray.operations import unmatched_prefixes
 from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec, stored_history
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import ray_runtime
+from etcray.runtime.inventory import Nodes
 from etcray.support.release import VERSION
 
 
@@ -28,7 +30,8 @@ def reconfigure(supervisor: Any, status: ClusterStatus, options: LaunchOptions, 
     checked = changed(before, options)
     _check_supervisor(options, status)
     _check_one_release(before, checked, status)
-    notes = _check_backup_location(before, checked)
+    machines = {one.ray_node: one.node for one in status.members if one.ready and not one.is_silent}
+    notes = _check_backup_location(before, checked, machines)
     notes += sorted({*history_options.notes(checked)} - {*history_options.notes(before)})
     call = supervisor.change_settings.remote(encode_changes(options, checked), seconds)
     lines, problem = _answer(call, seconds + ray_runtime.STATUS_SECONDS)
@@ -61,14 +64,16 @@ def _check_one_release(before: ClusterSpec, spec: ClusterSpec, status: ClusterSt
         )
 
 
-def _check_backup_location(before: ClusterSpec, spec: ClusterSpec) -> list[str]:
-    """A new location passes the check of a start, which may take 15 s. Raises ClusterRunningError."""
+def _check_backup_location(before: ClusterSpec, spec: ClusterSpec, machines: Nodes) -> list[str]:
+    """A new location passes the checks of a start, which may take 15 s. `machines` are those of the members.
+    Raises OptionsError or ClusterRunningError."""
     if not (location := gathering.location_of(spec)):
         return []
     from etcray_storage.backup.receipts import key_of  # imports Arrow
 
     if key_of(location) == key_of(gathering.location_of(before)):
         return []
+    check_shared(location, machines)
     facts = Facts(
         LaunchOptions(name=spec.name), Path(cluster_directory(spec)), spec, disks=Disks(stored=spec)
     )

@@ -136,7 +136,7 @@ def test_an_idle_cluster_is_not_superseded_until_it_has_stopped(tmp_path: Path, 
         ancestors = newest.lineage.restored(newest.revision, newest.time_ms, newest.time_ms + 1, 0)
         copy = replace(gathering.of_options(options, tmp_path / "copy").new, ancestors=ancestors)
         with pytest.raises(ClusterRunningError, match=r"nothing was changed: .* still runs"):
-            reconfiguring._check_backup_location(copy, merged(copy, options, tmp_path / "copy"))
+            reconfiguring._check_backup_location(copy, merged(copy, options, tmp_path / "copy"), {})
         service.finish_backups()
         wait_for(lambda: overview_of(plan.directory).has_stopped, "the last heartbeat")
     assert (decide(), len(waits)) == (Action.RESTORE, 1)
@@ -161,7 +161,7 @@ def test_a_copy_that_has_run_gets_its_originals_backups_in_no_way(tmp_path: Path
     with pytest.raises(OptionsError, match="is a copy of"):
         launch.accepted(Inquiry(gathering.with_backups(facts), print).decide())
     with pytest.raises(OptionsError, match=r"nothing was changed: .* is a copy of"):
-        reconfiguring._check_backup_location(spec, merged(spec, options, copy))
+        reconfiguring._check_backup_location(spec, merged(spec, options, copy), {})
 
 
 @pytest.mark.parametrize("is_copied", [True, False], ids=["copied", "moved"])
