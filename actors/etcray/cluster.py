@@ -581,7 +581,8 @@ class Cluster(Membership, Programs):
             with suppress(ClusterNotFoundError, ClusterRunningError, NodeError, RayError):
                 self._asked = None
                 if (status := self.look(STATUS_SECONDS)) is not None:
-                    return loss_by_stop(status)
+                    with ray_connection.calls(self._session):
+                        return loss_by_stop(status)
             return ""
 
     def _stop(self) -> None:

@@ -15,6 +15,7 @@ from typer.testing import CliRunner
 from etcray.cli.main import app
 from etcray.cluster import Cluster
 from etcray.errors import NotBackedUpError
+from etcray.operations import stopping
 from etcray.protocol.history import BackupReply
 from etcray.protocol.status import ClusterStatus, HistoryReport, MemberReport, SupervisorReport
 from etcray_storage.protocol.types import ClusterId, Index, MemberId, Term
@@ -102,8 +103,9 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Recorded:
     return recorded
 
 
-def autoscaled(revision: int = 9, **backups: Any) -> ClusterStatus:
-    members = tuple(replace(member, revision=revision) for member in STATUS.members)
+def autoscaled(revision: int = 9, data: str = "/data", **backups: Any) -> ClusterStatus:
+    directory = f"{data}/jobs/member1"
+    members = tuple(replace(member, revision=revision, data_directory=directory) for member in STATUS.members)
     history = replace(STATUS.history, **backups)
     return replace(STATUS, members=members, history=history, autoscaled_members=("member1",))
 
@@ -113,6 +115,7 @@ def autoscaled(revision: int = 9, **backups: Any) -> ClusterStatus:
     [
         (replace(autoscaled(), autoscaled_members=()), ""),
         (autoscaled(revision=1), ""),
+        (autoscaled(data="/data/.drills"), ""),
         (autoscaled(), "no --backup-dir"),
         (autoscaled(backup_directory="/b", backup_revision=9), ""),
         (autoscaled(backup_directory="/b", backup_revision=8), "lack the revisions after 8"),
@@ -123,6 +126,8 @@ def autoscaled(revision: int = 9, **backups: Any) -> ClusterStatus:
 )
 def test_no_stop_leaves_data_without_a_backup_to_the_autoscaler(status, why, monkeypatch):
     stops = []
+    monkeypatch.setattr("etcray.runtime.ray_connection.calls", nullcontext)
+    monkeypatch.setattr(stopping, "_revision_of_leader", lambda _status: 0)
     monkeypatch.setattr(Cluster, "look", lambda _self, _seconds: status)
     monkeypatch.setattr(Cluster, "_stop", lambda self: stops.append(self.name))
     monkeypatch.setattr(Cluster, "close", lambda _self: None)
@@ -140,6 +145,12 @@ def test_no_stop_leaves_data_without_a_backup_to_the_autoscaler(status, why, mon
     cluster.stop(accept_data_loss=True)
     assert CliRunner().invoke(app, ["down", "--name=jobs", "--yes"]).exit_code == 0
     assert len(stops) == 2
+
+
+@pytest.mark.parametrize("status", [autoscaled(1), autoscaled(backup_directory="/b", backup_revision=9)])
+def test_a_write_just_before_a_stop_counts(status, monkeypatch):
+    monkeypatch.setattr(stopping, "_revision_of_leader", lambda _status: status.members[0].revision + 1)
+    assert "autoscaler may remove" in stopping.loss_by_stop(status)
 
 
 @pytest.mark.slow

@@ -20,6 +20,7 @@ from ray.core.generated import autoscaler_pb2, gcs_pb2
 from etcray import Client, Cluster
 from etcray.client.errors import EtcrayError
 from etcray.errors import NotBackedUpError
+from etcray.operations import stopping
 from etcray.runtime import ray_runtime
 from etcray_bench import failures
 from tests.waiting import wait_for
@@ -108,6 +109,7 @@ def spreading(data: str) -> None:
         until(lambda: is_settled(cluster), "members on three nodes", cluster)
         assert client.get("kept").text == "value"
         assert len(nodes()) == 3
+        assert client.put("last", "value").revision == stopping._revision_of_leader(cluster.status())
         with pytest.raises(NotBackedUpError, match="autoscaler may remove the nodes of member"):
             cluster.stop()
         cluster.stop(accept_data_loss=True)
