@@ -81,6 +81,7 @@ def test_a_restore_comes_before_no_disk_that_arrives_in_time(monkeypatch: pytest
         decision, seconds, said = start_among(nodes, recorded, monkeypatch)
         joined = [one for one in nodes if one["joins_at"] < NEVER]
         assert bool(said) == bool(seconds), seed
+        assert [one for one in said if one.startswith("warning: waiting up to")] == said[:1], seed
         if with_data := [one["joins_at"] for one in joined if one["has_data"]]:
             outcomes["reopened"] += 1
             assert (decision.action, seconds <= min(with_data) + 5) == (Action.REOPEN, True), seed

@@ -2,7 +2,8 @@
 
 Their disks may have writes that no backup has, so an automatic restore looks for them first. The record has a
 file of its own, which is rewritten only when members move: a manifest may be hours old, and a crash may catch
-the heartbeat half written.
+the heartbeat half written. A stop that has backed up every write empties the record, and the next start fills
+it again.
 """
 
 from __future__ import annotations

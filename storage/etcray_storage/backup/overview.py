@@ -37,7 +37,7 @@ class Overview(NamedTuple):
     unreadable_heartbeat: Entry | None = None
     """The size and the time of a heartbeat's file that cannot be read. It may be being rewritten."""
     nodes: tuple[Node, ...] = ()
-    """The Ray nodes that had the owner's data; empty for a Ray of its own, and for earlier releases."""
+    """The Ray nodes whose disks may be newer; empty for a Ray of its own, and for earlier releases."""
 
     @property
     def written_ms(self) -> int:

@@ -6,11 +6,13 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 from google.protobuf.message import Message
 
+from etcray.history.links import NoAnswerError
 from etcray.history.maintenance import backup_schedule
 from etcray.history.service import HistoryService
 from etcray.protocol.spec import BackupPlan
@@ -20,6 +22,8 @@ from etcray_storage.backup.choosing import find
 from etcray_storage.backup.directories import Directory
 from etcray_storage.backup.generations import Generations
 from etcray_storage.backup.manifests import read_backups
+from etcray_storage.backup.nodes import Node
+from etcray_storage.backup.overview import overview_of
 from etcray_storage.backup.restoring import restore_backup
 from etcray_storage.backup.writing import Content, Origin, begin_generation
 from etcray_storage.errors import SUPERSEDED_CLUSTER
@@ -258,6 +262,28 @@ def test_a_clean_stop_backs_up_the_last_writes(tmp_path: Path, monkeypatch: pyte
         cluster.put(SESSION, 1, b"key", b"1")
         service.finish_backups()
     assert find(tmp_path / "b", Point(), str).revision == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("last_backup", ["made", "failed", "not continuous"])
+def test_only_a_stop_that_backs_up_every_write_leaves_no_disks_to_wait_for(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last_backup: str
+) -> None:
+    nodes, where = (Node("host", "10.0.0.1"),), str(tmp_path / "b")
+    monkeypatch.setattr("etcray.history.opened.nodes_of", lambda *_: nodes)
+    monkeypatch.setattr("etcray.history.maintenance.backups.HEARTBEAT_SECONDS", 0.05)
+    monkeypatch.setattr("etcray.history.maintenance.backups.LAST_HEARTBEAT_SECONDS", 60)
+    plan = BackupPlan(directory=where, every_seconds=3600, is_continuous=last_backup != "not continuous")
+    with LocalCluster(tmp_path / "members", nodes=1) as cluster:
+        for _ in range(2 if last_backup == "made" else 1):  # the next start records the nodes again
+            with serving_history(cluster, tmp_path / "history", plan) as service:
+                wait_for(lambda: overview_of(where).nodes == nodes, "the record of the nodes")
+                if last_backup == "failed":
+                    failing = Mock(side_effect=NoAnswerError("no leader"))
+                    monkeypatch.setattr(backup_schedule.Schedule, "step", failing)
+                service.finish_backups()
+            assert overview_of(where).has_stopped
+            assert overview_of(where).nodes == (() if last_backup == "made" else nodes)
 
 
 @pytest.mark.slow

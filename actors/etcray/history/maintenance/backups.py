@@ -130,6 +130,8 @@ class Backups:
         self._heartbeat_ms = 0
         """The latest time in a heartbeat of this process."""
         self._is_finished = False
+        self._has_every_write = False
+        """The last backup before a stop has succeeded, so no disk has newer data."""
         self._has_sent_last = threading.Event()
         for left in store.directory.glob(f"{_STAGING}*"):  # after a crash; it may hold erased values
             shutil.rmtree(left, ignore_errors=True)
@@ -165,7 +167,9 @@ class Backups:
     def finish(self) -> str:
         """Make the last continuous backup before a stop, and end the heartbeat. Returns why the backup
         failed, or an empty string."""
-        problem, self._is_finished = self._make_last(), True
+        problem = self._make_last()
+        self._has_every_write = self._plan is not None and self._plan.is_continuous and not problem
+        self._is_finished = True
         if self._plan is not None:
             self._threads.wake("heartbeat")
             self._has_sent_last.wait(LAST_HEARTBEAT_SECONDS)
@@ -188,7 +192,9 @@ class Backups:
                     )
                     self._nodes_due_at = -math.inf
                 write_heartbeat(self._heartbeat_to[1], heartbeat)
-                if time.monotonic() >= self._nodes_due_at:
+                if is_last and self._has_every_write:
+                    record_nodes(self._heartbeat_to[1], Nodes(self._cluster.id, ()))
+                elif time.monotonic() >= self._nodes_due_at:
                     record_nodes(self._heartbeat_to[1], Nodes(self._cluster.id, self._nodes()))
                     self._nodes_due_at = time.monotonic() + NODES_SECONDS
             except OperatingError as error:

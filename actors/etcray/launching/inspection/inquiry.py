@@ -158,8 +158,9 @@ class Inquiry:
         self.facts = gathering.after_watching(self.facts, doing)
 
     def _await_disks(self, reason: reasons.LateDisks) -> None:
-        """Pause, and gather again if the nodes have changed, or the wait is over."""
-        self._report(wording.of_delay(reason))
+        """Pause, and gather again if the nodes have changed, or the wait is over. The first report is a
+        warning, because a program shows no others."""
+        self._report(("" if self.facts.search.waited_seconds else "warning: ") + wording.of_delay(reason))
         time.sleep(awaiting_nodes.REPORT_SECONDS)
         search, backups = self.facts.search, self.facts.backups
         search = search._replace(waited_seconds=search.waited_seconds + awaiting_nodes.REPORT_SECONDS)
