@@ -67,6 +67,8 @@ EXPLAINED_BY: Final[dict[Kind, tuple[tuple[Kind, Relation], ...]]] = {
     kinds.COMPACTION_OVERDUE: _NO_CONSENSUS,
     kinds.CLUSTER_VERSION_PENDING: _NO_CONSENSUS,
     kinds.SUPERVISOR_DOWN: ((kinds.RAY_HEAD_DOWN, _anywhere),),
+    kinds.RAY_HEAD_DOWN: (_HOST,),
+    kinds.SUPERVISOR_DOWN: (_HOST,),
     kinds.SUPERVISOR_STALLED: ((kinds.RAY_HEAD_DOWN, _anywhere),),
 }
 """For each kind, its possible causes. The first that holds counts. No kind may lead back to itself."""
