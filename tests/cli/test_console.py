@@ -29,7 +29,7 @@ def test_the_first_gateway_that_listens_is_opened(
         assert capsys.readouterr().out == f"http://127.0.0.1:{port}/\n"
         open_console(f"https://localhost:{port}")
         assert opened[1:] == [f"https://localhost:{port}/"]
-    with pytest.raises(ClusterError, match="Is the cluster running"):
+    with pytest.raises(ClusterError, match="nothing is listening at"):
         open_console(f"127.0.0.1:{port}")
 
 

@@ -36,6 +36,7 @@ __all__ = ["own_run_directory"]
 @pytest.fixture(autouse=True)
 def without_ray(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(ray_connection, "started_here", lambda: "")
+    monkeypatch.setattr(ray_connection, "configured_address", lambda: "")
     monkeypatch.setattr(ray_connection, "is_connected", lambda: False)
     monkeypatch.chdir(tmp_path)
 
@@ -74,7 +75,7 @@ class History:
             one.name: 0 for one in msgspec.structs.fields(HistoryStatus) if one.required
         }
         numbers |= {"revision": 7, "is_following": True, "problem": "", "damage": []}
-        return encode(HistoryStatus(**numbers, backup=self._backup))
+        return encode(HistoryStatus(**numbers, backup=self._backup, has_backup_schedule=bool(self._backup)))
 
 
 @pytest.mark.slow
@@ -126,7 +127,7 @@ def test_the_launching_machine_joins_ray_only_if_its_gateway_cannot_tell_everyth
     monkeypatch.setattr(cluster.server.feed, "supervisor", supervisor)
     monkeypatch.setattr(ray_connection, "join", join)
     monkeypatch.setattr(ray_connection, "check_reachable", lambda _: None)
-    monkeypatch.setattr("etcray.cli.cluster.status.SHORTCUT_SECONDS", 30.0)
+    monkeypatch.setattr("etcray.cli.cluster.sources.SHORTCUT_SECONDS", 30.0)
     record_gateway(cluster)
     [gateway] = gateway_records.living()
     record = run_file.RunRecord(
@@ -138,10 +139,9 @@ def test_the_launching_machine_joins_ray_only_if_its_gateway_cannot_tell_everyth
         ray_address="127.0.0.1:1",
         cluster_id=cluster.spec.cluster_id,
     )
-    for another in ({"data_directory": "/another/test"}, {"cluster_id": 1}):
-        run_file.write(replace(record, **another))
-        with pytest.raises(JoinedError):
-            run("--name=test")
+    run_file.write(replace(record, cluster_id=1))
+    with pytest.raises(JoinedError):
+        run("--name=test")
     run_file.write(record)
     code, text = run("--name=test", "--json")
     seen = json.loads(text)
@@ -157,7 +157,10 @@ def test_the_launching_machine_joins_ray_only_if_its_gateway_cannot_tell_everyth
         run_file.write(replace(record, ray_directory="private", endpoints=(cluster.address,)))
         assert run("--name=test")[0] == 0
     monkeypatch.setattr(ray_connection, "check_reachable", refuse)
-    assert "warning: no Ray answers" in CliRunner().invoke(app, ["status", "--name=test"]).stderr
+    supervisor.is_dead = True
+    assert (
+        run("--name=test")[1].splitlines()[1].startswith("cause: Ray's head at 127.0.0.1:1 does not answer")
+    )
 
 
 @pytest.mark.slow
@@ -291,11 +294,11 @@ def test_tls_and_authentication_with_and_without_a_quorum(tmp_path):
             cluster.stop(member)
         wait_for(lambda: last.status().leader == NOBODY or None)
         code, text = run(f"--auth-jwt-token={token}")
-        assert (code, "there is no quorum: 1 of 3 voters answer" in text) == (3, True)
-        code, text = run("--user=root:secret", "--require=backups")
-        assert (code, "has no quorum" in text, "a login by password needs a quorum" in text) == (
-            3,
-            True,
-            True,
-        )
-        assert text.count(" does not answer\n") == 2
+        assert (code, "quorum" in text.splitlines()[0], text.count(" unknown  ")) == (3, True, 2)
+        for login in ((), ("--user=root",), ("--user=root:secret",)):  # a prompt would fail
+            code, text = run(*login, "--require=backups")
+            headline, cause, step, *_ = text.splitlines()
+            assert (code, "does not serve" in headline, "quorum" in headline) == (3, True, True)
+            assert (cause.startswith("cause: "), step.startswith("next: Bring back")) == (True, True)
+            assert ("--user" in text, "which needs a quorum" in text) == (False, True)
+            assert "1 of 3" not in text, "no details without a login"

@@ -25,6 +25,7 @@ Modules
     options         shared options; `client_options` has endpoints, TLS and credentials
     auth            users, roles and authentication; `passwords` prompts for and masks passwords
     interrupts      signal handling and the exit code of a command that is cut short
+    unreachable     the diagnosis after the error of a command that cannot reach its cluster
     output          printing bytes, text and JSON
     cluster/        up, down, list, status, config, console, logs and top
     keys/           get, put, del, compact, txn, watch, leases, locks, elections, queues and maps

@@ -72,13 +72,24 @@ class Login(Options):
     def for_client(self) -> dict[str, Any]:
         """The keyword arguments for `Client`. Prompts for a missing password once, and raises OptionsError if
         there is no terminal."""
+        return self.without_password | self._user()
+
+    @property
+    def without_password(self) -> dict[str, Any]:
+        """The keyword arguments for `Client` that work without a quorum."""
         return {
             "ca": self.tls_cacert,
             "cert": self.tls_cert,
             "key": self.tls_key,
             "insecure_skip_tls_verify": self.insecure_skip_tls_verify,
-            **self._user(),
+            **({"token": self.login_token} if self.login_token else {}),
         }
+
+    @property
+    def prompts(self) -> bool:
+        """Whether `for_client` asks for a password."""
+        has_password = self.login_password is not None or ":" in (self.login_user or "")
+        return bool(self.login_user) and not (has_password or self.login_token)
 
     def _user(self) -> dict[str, str]:
         for secret in (self.login_password, self.login_token):

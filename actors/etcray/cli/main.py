@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import atexit
 import gc
+import os
 import sys
+import threading
+from contextlib import suppress
 from importlib import import_module
 from io import TextIOWrapper
 from typing import Annotated, Any, Final, NoReturn
@@ -12,9 +15,17 @@ from typing import Annotated, Any, Final, NoReturn
 import typer
 from typer.core import TyperGroup
 
-from etcray.cli.option_classes import Commands
+from etcray.cli.interrupts import LEFT_BEHIND
+from etcray.cli.option_classes import Commands, options_behind
 from etcray.cli.summaries import GROUPS
-from etcray.errors import ClusterError, OptionsError
+from etcray.errors import (
+    ClusterError,
+    ClusterNotFoundError,
+    MembershipError,
+    NotReadyError,
+    OptionsError,
+    RayError,
+)
 from etcray.support.clean_output import hide_grpc_exit_error, ray_messages_on_stderr
 from etcray.support.terminal import say
 from etcray_storage.support.hidden_packages import hide
@@ -132,22 +143,56 @@ def main() -> NoReturn:
     atexit.register(hide_grpc_exit_error)
     if sys.argv[1:] and sys.argv[1] in _READ_ARROW:
         hide("numpy", "pandas")
+    code = _run()
+    if any(thread.name == LEFT_BEHIND for thread in threading.enumerate()):
+        for stream in filter(None, (sys.stdout, sys.stderr)):
+            with suppress(OSError):
+                stream.flush()
+        os._exit(code if isinstance(code, int) else EXIT_FAILED if code else 0)
+    sys.exit(code)
+
+
+def _run() -> int | str | None:
+    """Returns the argument for `sys.exit`."""
     try:
         with ray_messages_on_stderr():
             app()
+    except SystemExit as ended:
+        return ended.code
     except UnicodeEncodeError as error:
         # Python decodes invalid UTF-8 in arguments and standard input as surrogates.
         if error.reason != "surrogates not allowed":
             raise
         say("Error: the input is not valid UTF-8", sys.stderr)
-        sys.exit(EXIT_USAGE)
+        return EXIT_USAGE
     except Exception as error:
         code = exit_code_of(error)
         if code is None:
             raise
-        say(f"Error: {error}{advice_on(error)}", sys.stderr)
-        sys.exit(code)
-    sys.exit(0)
+        try:
+            say(f"Error: {message_of(error)}", sys.stderr)
+        except KeyboardInterrupt:  # the diagnosis may take seconds
+            say(f"Error: {error}", sys.stderr)
+        return code
+    return 0
+
+
+def message_of(error: Exception) -> str:
+    """The error, with advice or with the diagnosis of its cluster."""
+    if not _may_be_outage(error):
+        return f"{error}{advice_on(error)}"
+    from etcray.cli import unreachable
+
+    return unreachable.message_of(error, options_behind(error))
+
+
+def _may_be_outage(error: Exception) -> bool:
+    client_errors = sys.modules.get("etcray.client.errors")
+    if client_errors is not None and isinstance(error, client_errors.UnavailableError):
+        return bool(error.is_passing)
+    if client_errors is not None and isinstance(error, client_errors.NotAnsweredError):
+        return True
+    return isinstance(error, ClusterNotFoundError | MembershipError | NotReadyError | RayError)
 
 
 _ADVICE: Final = {
@@ -170,8 +215,6 @@ def advice_on(error: Exception) -> str:
         for text, advice in _ADVICE.items():
             if text in error.message:
                 return f". {advice}"
-    if isinstance(error, client_errors.UnavailableError) and error.is_passing:
-        return ". Is the cluster running? `etcray up` starts one, --endpoints says where it listens"
     return ""
 
 

@@ -12,7 +12,8 @@ from __future__ import annotations
 import inspect
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import cache
 from typing import Any, Self, get_type_hints
 
@@ -55,6 +56,20 @@ class Commands(typer.Typer):
         return typer.main.get_group(only).commands[name]
 
 
+@contextmanager
+def noting_options(*options: Options) -> Iterator[None]:
+    """Lets `options_behind` tell which cluster a failed command meant."""
+    try:
+        yield
+    except Exception as error:
+        vars(error).setdefault("command_options", options)
+        raise
+
+
+def options_behind(error: Exception) -> Sequence[Options]:
+    return tuple(vars(error).get("command_options", ()))
+
+
 def spelled_out(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a command so that Typer sees one parameter for each field of its option groups."""
     kinds = get_type_hints(function, include_extras=True)
@@ -69,7 +84,8 @@ def spelled_out(function: Callable[..., Any]) -> Callable[..., Any]:
         for name, kind in classes.items():
             given[name] = kind.out_of(given)
         try:
-            function(**given)
+            with noting_options(*(given[name] for name in classes)):
+                function(**given)
             sys.stdout.flush()
         except BrokenPipeError:
             discard_output()

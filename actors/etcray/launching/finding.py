@@ -13,7 +13,7 @@ import msgspec
 from etcray.errors import ClusterError, ClusterNotFoundError, ClusterRunningError
 from etcray.protocol.spec import gateway_actor_name, supervisor_actor_name
 from etcray.protocol.status import ClusterStatus, GatewayReport, decode_status, nearest_first
-from etcray.runtime import ray_connection, ray_private, ray_runtime, run_file
+from etcray.runtime import gateway_records, ray_connection, ray_private, ray_runtime, run_file
 from etcray.support import release
 from etcray.support.own_address import is_loopback
 from etcray.support.shell import shell_word
@@ -22,6 +22,7 @@ from etcray_storage.protocol.types import MemberId
 GATEWAY_SECONDS: Final = 2.0
 ANNOUNCED_TO_MAX: Final = 8
 """The guarded gateways to which a client announces its address at one time."""
+_ASK: Final = "`etcray status` says whether it serves, and what to do"
 
 
 def places(name: str, address: str | None) -> list[tuple[str, str]]:
@@ -30,6 +31,7 @@ def places(name: str, address: str | None) -> list[tuple[str, str]]:
     record = run_file.read(name)
     record = record if record is not None and may_run(record) else None
     if address is not None:
+        check_auto(address)
         return [(address, record.token_path if record and record.ray_address == address else "")]
     # If the record names the connected Ray, use the record, which has the token: another thread may close
     # this process's connection before it can be shared.
@@ -40,8 +42,53 @@ def places(name: str, address: str | None) -> list[tuple[str, str]]:
     if not found and (started := ray_connection.started_here()):
         found.append((started, ""))
     if not found:
-        raise ClusterNotFoundError(f"no cluster named {name!r} is running on this machine. {advice(name)}")
+        raise not_found(name)
     return found
+
+
+def check_auto(address: str) -> None:
+    """Raises RayError if `auto` means a head that is down, for which Ray would wait minutes."""
+    if address == "auto" and not ray_connection.is_connected():
+        ray_connection.check_reachable(ray_connection.configured_address())
+
+
+def not_found(name: str) -> ClusterNotFoundError:
+    """The error for a cluster if no Ray answers."""
+    if may_exist(name):
+        return ClusterNotFoundError(f"cluster {name!r} cannot be reached, because no Ray answers. {_ASK}")
+    return ClusterNotFoundError(f"no cluster named {name!r} is running on this machine. {advice(name)}")
+
+
+def may_exist(name: str) -> bool:
+    """Whether members may run although no Ray answers. Those in a joined Ray outlive its head, and a restart
+    of this machine."""
+    record = run_file.read(name)
+    was_joined = record is not None and bool(record.ray_address) and not record.ray_directory
+    return was_joined or is_in_network_ray() or has_gateway_here(name)
+
+
+def is_in_network_ray() -> bool:
+    """Whether this machine belongs to a Ray that other machines can join."""
+    head = ray_connection.configured_address()
+    return bool(head) and not is_loopback(head.rpartition(":")[0].strip("[]"))
+
+
+def has_gateway_here(name: str) -> bool:
+    return any(gateway.name == name for gateway in gateway_records.living())
+
+
+def head_of(name: str, address: str | None) -> str:
+    """The address of the Ray in which `places` would look, whether it answers or not. Empty if there is none,
+    or if this process is connected."""
+    record = run_file.read(name)
+    if address not in (None, "auto"):
+        return address or ""
+    if ray_connection.is_connected():
+        return ""
+    if address is None and record is not None and may_run(record):
+        return record.ray_address
+    joined = "" if record is None or record.ray_directory else record.ray_address
+    return ray_connection.configured_address() or joined
 
 
 def may_run(record: run_file.RunRecord) -> bool:
@@ -90,6 +137,10 @@ def advice(name: str, in_ray: Sequence[str] = ()) -> str:
     record = run_file.read(name)
     if record is not None and record.launcher_lives and not record.ray_address:
         return f"It is still starting, in process {record.process_id}"
+    if record is not None and record.launcher_lives:
+        return f"Its launcher, process {record.process_id}, still runs: see `etcray logs`"
+    if has_gateway_here(name):
+        return f"One of its gateways still runs on this machine. {_ASK}"
     if record is not None:
         return f"To start it again with its data: `etcray up {record.options}`"
     launched = [record.name for record in run_file.read_all() if record.launcher_lives]

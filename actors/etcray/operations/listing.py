@@ -76,9 +76,10 @@ def _outside_ray(record: run_file.RunRecord | gateway_records.GatewayRecord) -> 
             endpoints=left.endpoints,
             data_directory=record.data_directory,
         )
-    if not isinstance(record, run_file.RunRecord) or not record.launcher_lives:
+    is_launched = isinstance(record, run_file.RunRecord) and record.launcher_lives
+    if not is_launched and not finding.has_gateway_here(record.name):
         return None
-    state = "no answer" if record.endpoints else "starting"
+    state = "starting" if isinstance(record, run_file.RunRecord) and not record.endpoints else "no answer"
     return Listed(name=record.name, state=state, data_directory=record.data_directory)
 
 
@@ -93,6 +94,17 @@ def only_name(address: str | None) -> str:
             f"several clusters are running: {', '.join(sorted(names))}. Choose one with --name"
         )
     return names.pop() if len(names) == 1 else DEFAULT_NAME
+
+
+def name_without_ray(address: str | None) -> tuple[str, bool]:
+    """`only_name` as far as this machine's records tell it, and whether Ray might give another name."""
+    records = [record for record in run_file.read_all() if record.ray_address and not record.ray_directory]
+    names = names_without_ray() or {record.name for record in records}
+    has_ray = address or records or ray_connection.is_connected() or ray_connection.configured_address()
+    if not has_ray or (len(names) > 1 and DEFAULT_NAME not in names):
+        return only_name(address), False
+    is_default = address is None and DEFAULT_NAME in names_without_ray()
+    return names.pop() if len(names) == 1 else DEFAULT_NAME, not is_default
 
 
 def running_names(address: str | None) -> set[str]:
@@ -143,6 +155,7 @@ def _joined(address: str | None, warn: Callable[[str], None], *, with_own: bool)
     records = [record for record in run_file.read_all() if finding.may_run(record)]
     tokens = {record.ray_address: record.token_path for record in records}
     if address is not None:
+        finding.check_auto(address)
         places = [address]
     elif ray_connection.is_connected():
         places = ["auto"]

@@ -456,9 +456,9 @@ def check_reachable(address: str) -> None:
         raise RayError(f"no Ray answers at {address}: {error.strerror or error}") from error
 
 
-def started_here() -> str:
-    """The address in RAY_ADDRESS, or of the Ray that this machine joined by `ray start`; empty if none
-    answers. Ray resolves `auto` the same way."""
+def configured_address() -> str:
+    """The address in RAY_ADDRESS, or of the Ray that this machine joined by `ray start`; empty if there is
+    none. Ray resolves `auto` the same way."""
     address = os.environ.get("RAY_ADDRESS", "")
     if not address:
         directory = os.environ.get("RAY_TMPDIR") or os.environ.get("TMPDIR") or "/tmp"
@@ -466,6 +466,12 @@ def started_here() -> str:
             address = (Path(directory) / "ray" / "ray_current_cluster").read_text().strip()
     if not address.rpartition(":")[2].isdecimal() or "//" in address.removeprefix(CLIENT_SCHEME):
         return ""
+    return address
+
+
+def started_here() -> str:
+    """`configured_address`, if a Ray answers there."""
+    address = configured_address()
     try:
         check_reachable(address)
     except RayError:

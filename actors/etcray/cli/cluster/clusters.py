@@ -17,7 +17,7 @@ from etcray.cli.output import columns
 from etcray.errors import ClusterNotFoundError, CommandFailedError, NotBackedUpError, NotReadyError, RayError
 from etcray.launching import finding, survivors
 from etcray.operations import listing
-from etcray.runtime import run_file
+from etcray.runtime import ray_connection, run_file
 from etcray.runtime.run_file import RunRecord
 
 DOWN_SECONDS: Final = 90.0
@@ -25,8 +25,11 @@ DOWN_SECONDS: Final = 90.0
 
 def list_clusters(address: str | None, at: OutputOptions) -> None:
     """Raises RayError."""
+    warnings: list[str] = []
     with redirect_stdout(sys.stderr):
-        found = listing.clusters(address, lambda warning: typer.echo(warning, err=True))
+        found = listing.clusters(address, warnings.append)
+    for warning in warnings:
+        typer.echo(warning, err=True)
     rows = [
         (
             one.name,
@@ -41,7 +44,11 @@ def list_clusters(address: str | None, at: OutputOptions) -> None:
         for one in found
     ]
     titles = ("NAME", "STATE", "MEMBERS", "ENDPOINTS", "DATA", "RAY")
-    lines = columns([titles, *rows]) if rows else ["no cluster is running"]
+    is_unknown = not rows and (
+        warnings or (finding.is_in_network_ray() and not ray_connection.started_here())
+    )
+    empty = "no cluster answers: see `etcray status`" if is_unknown else "no cluster is running"
+    lines = columns([titles, *rows]) if rows else [empty]
     at.answer({"clusters": msgspec.to_builtins(found)}, lines)
 
 

@@ -7,8 +7,9 @@ from typing import Annotated
 import typer
 
 from etcray.cli.client_options import DEFAULT_ENDPOINTS, Endpoints, Login
-from etcray.cli.option_classes import Commands
+from etcray.cli.option_classes import Commands, noting_options
 from etcray.cli.options import Address, OutputOptions, Requirement, Running, Target
+from etcray.errors import ClusterNotFoundError
 
 app = Commands()
 
@@ -39,11 +40,12 @@ def status(
     """Show the conditions, members, gateways, history and supervisor of a cluster. Exits with 3 if it runs
     but does not serve, with 1 if it is not found.
 
-    If Ray or the supervisor does not answer, a gateway is asked. The TLS and login options apply only then.
+    Ray and the gateways are asked at the same time. The TLS and login options are for the gateways.
     """
     from etcray.cli.cluster import status as command
 
-    command.status(at, endpoints, require or (), login)
+    with noting_options():  # its errors are a diagnosis already
+        command.status(at, endpoints, require or (), login)
 
 
 @app.command("list")
@@ -85,5 +87,11 @@ def console(
     from etcray.cli.cluster import console as program
 
     if name is not None or address is not None:
-        endpoints = program.endpoints_of(Running(given_name=name, address=address))
-    program.open_console(endpoints, is_secure=login.is_secure)
+        with noting_options(at := Running(given_name=name, address=address)):
+            endpoints = program.endpoints_of(at)
+    try:
+        program.open_console(endpoints, is_secure=login.is_secure)
+    except ClusterNotFoundError as error:
+        from etcray.cli.unreachable import at_endpoints
+
+        raise ClusterNotFoundError("\n".join([str(error), *at_endpoints(endpoints, login)])) from error

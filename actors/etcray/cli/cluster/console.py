@@ -10,7 +10,7 @@ from typing import Final
 
 from etcray.cli.options import Running
 from etcray.client.core.retry import parse_endpoints
-from etcray.errors import ClusterError, OptionsError
+from etcray.errors import ClusterNotFoundError, NotReadyError, OptionsError
 from etcray.runtime import run_file
 from etcray.support.terminal import say
 
@@ -35,7 +35,7 @@ def endpoints_of(at: Running) -> str:
     with at.connected() as cluster:
         endpoints = cluster.status().endpoints
     if not endpoints:
-        raise ClusterError(f"no gateway of cluster {at.name} is serving: see `etcray status`")
+        raise NotReadyError(f"no gateway of cluster {at.name} is serving")
     return ",".join(endpoints)
 
 
@@ -52,7 +52,4 @@ def find_console(endpoints: str, *, is_secure: bool) -> str:
         except (OSError, ValueError):
             continue
         return f"{address if address.startswith('https://') else f'http://{address}'}/"
-    raise ClusterError(
-        f"nothing is listening at {endpoints}. Is the cluster running? Start one with `etcray up`, or set "
-        "--name or --endpoints"
-    )
+    raise ClusterNotFoundError(f"nothing is listening at {endpoints}")

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from etcray.cli.client_options import SlowClientOptions
-from etcray.cli.option_classes import Commands
+from etcray.cli.option_classes import Commands, noting_options
 from etcray.cli.options import Address, Json, Running, RunningName, duration_option
 
 app = Commands()
@@ -48,7 +48,8 @@ def logs(
     from etcray.cli.cluster import logs as program
 
     at = Running(given_name=name, address=address).or_stored_in(data_dir or "./etcray-data")
-    program.logs(program.Place(at.name, data_dir, address), program.LogOptions(actor, tail, follow, json))
+    with noting_options(at):
+        program.logs(at, data_dir, program.LogOptions(actor, tail, follow, json))
 
 
 @app.command()

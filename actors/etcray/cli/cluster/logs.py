@@ -12,8 +12,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from etcray.cli.interrupts import interruptible
-from etcray.errors import ClusterError, OptionsError
-from etcray.runtime import run_file
+from etcray.cli.options import Running
+from etcray.errors import ClusterError, OptionsError, RayError
+from etcray.operations import listing
+from etcray.runtime import gateway_records, run_file
 from etcray.runtime.log_readers import LocalLogs
 from etcray.support.job_paths import to_read
 from etcray.support.log_files import Event, in_order
@@ -26,14 +28,6 @@ Lines = Callable[[], list[str]]
 """Returns the lines written since the last call."""
 
 
-class Place(NamedTuple):
-    """The options that locate the logs."""
-
-    name: str
-    data_dir: str | None
-    address: str | None
-
-
 class LogOptions(NamedTuple):
     actor: str | None
     tail: int | None
@@ -41,16 +35,22 @@ class LogOptions(NamedTuple):
     as_json: bool
 
 
-def logs(place: Place, options: LogOptions) -> None:
+def logs(at: Running, data_dir: str | None, options: LogOptions) -> None:
     """Raises ClusterError if the cluster does not exist, or the actor has no log."""
     with ExitStack() as until_done, interruptible(is_endless=options.follow):
-        lines = _lines_of(place, until_done)
+        lines, error = _lines_of(at, data_dir, until_done)
         found = lines()
         events = in_order(found, options.actor)
+        if options.actor is not None and not events and error is not None:
+            raise error  # another machine may have that log
         if options.actor is not None and not events:
             known = ", ".join(sorted({event.actor for event in in_order(found)}))
             raise OptionsError(f"there is no log of {options.actor!r}. Available logs: {known or 'none'}")
         _print(events if options.tail is None else events[max(0, len(events) - options.tail) :], options)
+        if error is not None:
+            from etcray.cli.unreachable import message_of
+
+            say(f"These are the logs of this machine only: {message_of(error, [at])}", sys.stderr)
         if options.follow:
             _follow(lines, options)
 
@@ -83,36 +83,42 @@ def _print(events: list[Event], options: LogOptions) -> None:
 # --- where lines come from ----------------------------------------------------------------------------
 
 
-def _lines_of(place: Place, until_done: ExitStack) -> Lines:
-    """Choose the log source. Reads only local files if the cluster is on one machine or cannot be reached."""
-    record = run_file.read(place.name)
-    if place.data_dir is not None or record is None:
-        directory = to_read(place.data_dir or "./etcray-data").absolute() / place.name
-    else:
-        directory = Path(record.data_directory)
-    is_here = directory.is_dir()
-    is_spread = record is not None and bool(record.ray_address) and not record.ray_directory
-    if place.address is None and (place.data_dir is not None or (is_here and not is_spread)):
-        if not is_here:
-            raise OptionsError(f"there is no cluster {place.name!r} in {directory.parent}")
-        return LocalLogs(directory)
+def _lines_of(at: Running, data_dir: str | None, until_done: ExitStack) -> tuple[Lines, ClusterError | None]:
+    """Reads only local files if the cluster is on one machine. If that is because it cannot be reached, the
+    error is returned too."""
     try:
-        return _everywhere(place, until_done)
+        name = at.name
+    except RayError:
+        name = listing.name_without_ray(at.address)[0]
+    record = run_file.read(name)
+    gateways = [one for one in gateway_records.living() if one.name == name]
+    recorded = [one.data_directory for one in (record, *gateways) if one is not None]
+    if data_dir is not None or not recorded:
+        directory = to_read(data_dir or "./etcray-data").absolute() / name
+    else:
+        directory = Path(recorded[0])
+    is_here = directory.is_dir()
+    is_spread = bool(gateways) if record is None else bool(record.ray_address) and not record.ray_directory
+    if at.address is None and (data_dir is not None or (is_here and not is_spread)):
+        if not is_here:
+            raise OptionsError(f"there is no cluster {name!r} in {directory.parent}")
+        return LocalLogs(directory), None
+    try:
+        return _everywhere(name, at.address, until_done), None
     except ClusterError as error:
-        if not is_here or place.address is not None:
+        if not is_here or (at.address is not None and not recorded):
             raise
-        say(f"Showing logs of this machine only, because the cluster does not respond: {error}", sys.stderr)
-        return LocalLogs(directory)
+        return LocalLogs(directory), error
 
 
-def _everywhere(place: Place, until_done: ExitStack) -> Lines:
-    """Raises ClusterError if the cluster is not running."""
+def _everywhere(name: str, address: str | None, until_done: ExitStack) -> Lines:
+    """Raises ClusterError if the cluster cannot be reached."""
     from etcray.cluster import Cluster
     from etcray.launching.nodes.environments import code_of
     from etcray.runtime import ray_runtime
     from etcray.runtime.log_readers import ClusterLogs
 
-    cluster = Cluster.connect(place.name, place.address)
+    cluster = Cluster.connect(name, address)
     until_done.callback(cluster.close)
     until_done.enter_context(ray_runtime.using(code_of(cluster._actors_environment())))
     return ClusterLogs(cluster.status(), cluster.look)

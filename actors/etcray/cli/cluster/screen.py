@@ -204,13 +204,6 @@ def alarm_lines(conditions: Sequence[Condition]) -> list[tuple[str, str]]:
     return lines + [(condition_line(one), STYLES[one.severity]) for one in found.others if one.needs_person]
 
 
-def name_worst(conditions: Sequence[Condition]) -> str:
-    """The part of a headline that names the worst condition; empty if none needs a person."""
-    if not conditions or not (worst := conditions[0]).needs_person:
-        return ""
-    return f"; worst condition: {worst.name}" + (f" on {worst.host}" if worst.host else "")
-
-
 def death_line(death: Death) -> str:
     when = show_time(death.time_ms).partition(".")[0]
     return f"died at {when}: {death.name} (pid {death.process_id} on {death.node}): {death.cause}"

@@ -1,64 +1,46 @@
-"""`etcray status`. It shows the first of these that it can get:
+"""`etcray status`, and the same diagnosis for commands that cannot reach their cluster.
 
-1. the supervisor's status, through Ray, or through a local gateway that gives all of it at once;
-2. the supervisor's status, through a gateway;
-3. what that gateway finds out from the members and the history;
-4. what gateways tell anybody (conditions without their details), if the user cannot log in.
-
-Each gives a list of conditions, from which alone the exit code follows.
-`--endpoints` skips the first. Without it, `survivors` finds the gateways.
+`sources` asks everything at once. The best of its answers gives a list of conditions, from which alone the
+first lines and the exit code follow. The supervisor's status has the most details, then a gateway's view, and
+then the conditions that a gateway tells anybody.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 import typer
+from msgspec.structs import replace
 
 from etcray.cli.client_options import Login, client_of
-from etcray.cli.cluster.screen import (
-    MATCH_TITLES,
-    backup_text,
-    condition_line,
-    describe,
-    match_cells,
-    name_worst,
-)
+from etcray.cli.cluster import sources
+from etcray.cli.cluster.screen import ENDPOINTS_SHOWN, MATCH_TITLES, backup_text, describe, match_cells
+from etcray.cli.cluster.sources import Answers, RayPlace
 from etcray.cli.options import Requirement, Running
 from etcray.cli.output import columns
 from etcray.client import Client
-from etcray.client.core import sockets
-from etcray.client.core.plain_http import Exchange
 from etcray.client.core.retry import parse_endpoints
-from etcray.client.core.tls import Tls, TlsOptions
+from etcray.client.core.tls import TlsOptions
 from etcray.client.errors import EtcrayError
-from etcray.client.sql import answer_of
-from etcray.errors import ClusterNotFoundError, NodeError, NotReadyError, OptionsError, RayError
+from etcray.errors import ClusterError, ClusterNotFoundError, OptionsError, RayError
 from etcray.health import kinds, supervised, unsupervised
-from etcray.health.alarms import KIND_OF_ALARM
+from etcray.health.diagnosis import diagnose, explain
 from etcray.launching import finding, survivors
-from etcray.launching.inspection import probing
-from etcray.launching.survivors import Survivors
+from etcray.launching.inspection.probing import ENDPOINTS_MAX
+from etcray.launching.survivors import Gateways
 from etcray.operations import launchers, listing
-from etcray.protocol import gateway_view
 from etcray.protocol.conditions import Condition, is_healthy
-from etcray.protocol.gateway_view import GatewayView, HistoryView
+from etcray.protocol.gateway_view import GatewayView
 from etcray.protocol.status import ClusterStatus, as_json, from_json
-from etcray.runtime import gateway_records, ray_connection, run_file
-from etcray.support.own_address import is_loopback
+from etcray.runtime import run_file
 from etcray_storage.errors import USER_EMPTY
 
 EXIT_NOT_SERVING: Final = 3
 EXIT_DEGRADED: Final = 4
-LOGIN_SECONDS: Final = 5.0
-VIEW_SECONDS: Final = 15.0
-SHORTCUT_SECONDS: Final = 1.0
-"""How long a local gateway may take before the command joins Ray instead."""
-GATEWAYS_ASKED_MAX: Final = 3
-"""How many gateways are asked for their view before the command shows only the public facts."""
+
+Told = TypeVar("Told")
 
 
 class Answer(NamedTuple):
@@ -66,12 +48,26 @@ class Answer(NamedTuple):
     lines: list[str]
     conditions: Sequence[Condition]
 
+    @property
+    def diagnosis(self) -> list[str]:
+        """Whether the store serves, the cause, and the next step."""
+        return [self.lines[0], *diagnose(self.conditions).summary]
+
+
+class SilenceError(ClusterNotFoundError):
+    """Nothing answers, but the cluster may exist. The message is the diagnosis."""
+
 
 def status(at: Running, endpoints: str | None, required: Collection[str], login: Login) -> None:
     """`required` has values of `Requirement`. Raises ClusterError if no part of the cluster answers."""
-    content, lines, conditions = (
-        _by_name(at, login) if endpoints is None else _by_endpoints(at, endpoints, login)
-    )
+    if endpoints is not None and at.address is not None:
+        raise OptionsError("--endpoints and --address are mutually exclusive")
+    answers = ask_by_name(at, login) if endpoints is None else ask_endpoints(endpoints, at.given_name, login)
+    content, lines, conditions = conclude(answers)
+    if endpoints is None and at.given_name is None and content["name"] != listing.DEFAULT_NAME:
+        typer.echo(f"using cluster {content['name']}", err=True)
+    for problem in _warnings(answers, is_by_name=endpoints is None):
+        typer.echo(f"warning: {problem}", err=True)
     degraded = {
         what: [one.message for one in conditions if what in one.degrades]
         for what in (kinds.HEALING, kinds.BACKUPS)
@@ -89,147 +85,65 @@ def status(at: Running, endpoints: str | None, required: Collection[str], login:
         raise typer.Exit(EXIT_DEGRADED)
 
 
-def _by_name(at: Running, login: Login) -> Answer:
-    if at.address == "auto" and gateway_records.living() and not ray_connection.started_here():
-        at = replace(at, address=None)  # Ray would wait minutes for a head that is down
-    name = None
-    try:
-        name = at.name
-        report = _without_joining(name) if at.address is None else None
-        if report is None:
-            with at.connected() as cluster:
-                report = cluster.status()
-    except (ClusterNotFoundError, NodeError, NotReadyError, RayError) as error:
-        left = survivors.of_name(name or listing.only_name(None), login.tls_cert, login.tls_key)
-        if left is None:
-            raise
-        if not isinstance(error, ClusterNotFoundError):
-            typer.echo(f"warning: {error}", err=True)
-        return _through_gateways(left, login, is_missing_in_ray=True)
-    if (launcher := launchers.outdated(report)) is not None:
-        report = supervised.conclude(report, [*report.conditions, launchers.condition_of(launcher)])
+def ask_by_name(
+    at: Running, login: Login, ray_error: ClusterError | None = None, *, may_log_in: bool = True
+) -> Answers:
+    """With `ray_error`, Ray was asked already. Raises ClusterError if nothing answers."""
+    name, is_guessed = (at.given_name, False) if at.given_name else listing.name_without_ray(at.address)
     record = run_file.read(name)
-    return _supervised(report, as_json(report), record.data_directory if record is not None else "")
+    cluster_id = record.cluster_id if record is not None and finding.may_run(record) else 0
+    ray = RayPlace(finding.head_of(name, at.address), at.address, is_guessed, ray_error, cluster_id)
+    gateways = survivors.recorded(name, login.tls_cert, login.tls_key)
+    answers = sources.gather(gateways, ray, login, may_log_in=may_log_in)
+    if answers.report is None and not answers.probes:
+        raise _why_silent(answers, ray, is_launched=record is not None and record.launcher_lives)
+    return answers
 
 
-def _without_joining(name: str) -> ClusterStatus | None:
-    """The status that Ray would give, from a gateway of the cluster that this machine launched. Joining Ray
-    costs more than the rest of the command. None if the gateway needs TLS or a login, or if it or the
-    supervisor is slow. Raises RayError, as joining would, if Ray's head does not answer."""
-    record = run_file.read(name)
-    if record is None or not finding.may_run(record) or ray_connection.is_connected():
-        return None
-    local = [one.endpoint for one in gateway_records.living() if one.data_directory == record.data_directory]
-    if record.ray_directory:
-        # The gateways in a private Ray write no records. An advertised name might lead to another cluster.
-        local += [one for one in record.endpoints if is_loopback(one.rpartition(":")[0].strip("[]"))]
-    if not local or sockets.is_secure(local[0]):
-        return None
-    ray_connection.check_reachable(record.ray_address)
-    try:
-        exchange = Exchange(local[0], Tls(TlsOptions()), SHORTCUT_SECONDS)
-        content = gateway_view.decode_view(answer_of(exchange, "GET", gateway_view.PATH, ())[1]).supervised
-        report = None if content is None else from_json(content)
-    except (EtcrayError, msgspec.DecodeError):
-        return None
-    if (
-        report is None
-        or report.cluster_id != record.cluster_id
-        or kinds.RAY_HEAD_DOWN.among(report.conditions)
-    ):
-        return None
-    return finding.supported(report)
-
-
-def _by_endpoints(at: Running, endpoints: str, login: Login) -> Answer:
-    if at.address is not None:
-        raise OptionsError("--endpoints and --address are mutually exclusive")
-    client_of(endpoints, "--endpoints", LOGIN_SECONDS, login.for_client).close()  # checks the options
+def ask_endpoints(endpoints: str, name: str | None, login: Login, *, may_log_in: bool = True) -> Answers:
+    """Raises OptionsError, or ClusterNotFoundError if they belong to a cluster of another name."""
+    client_of(endpoints, "--endpoints", 1.0, login.without_password).close()  # checks the options
+    given = tuple(dict.fromkeys(parse_endpoints(endpoints, is_secure=login.is_secure)))[:ENDPOINTS_MAX]
     tls = TlsOptions(login.tls_cacert, login.tls_cert, login.tls_key, login.insecure_skip_tls_verify)
-    probes = probing.probe_all(parse_endpoints(endpoints, is_secure=login.is_secure), tls)
-    found = [probe for probe in probes if not probe.problem]
-    problems = [f"{probe.endpoint}: {probe.problem}" for probe in probes if probe.problem]
-    if not found:
-        raise ClusterNotFoundError(f"no gateway answers. {'; '.join(problems)}")
-    known = [probe for probe in found if probe.listed]
-    if any(probe.listed.keys().isdisjoint(known[0].listed) for probe in known):
-        owners = ", ".join(f"{probe.endpoint} to {probe.cluster!r}" for probe in known)
-        raise OptionsError(f"the endpoints belong to different clusters: {owners}")
-    if known and at.given_name not in (None, known[0].cluster):
-        raise ClusterNotFoundError(f"{endpoints} serves cluster {known[0].cluster!r}, not {at.given_name!r}")
-    for problem in problems:
-        typer.echo(f"warning: {problem}", err=True)
-    name = known[0].cluster if known else at.given_name or ""
-    return _through_gateways(Survivors(name, tuple(found)), login, is_missing_in_ray=False)
+    gateways = Gateways(name or "", given, given, tls=tls, is_given=True)
+    answers = sources.gather(gateways, None, login, may_log_in=may_log_in)
+    if known := [probe for probe in answers.probes.values() if probe.listed]:
+        if any(probe.listed.keys().isdisjoint(known[0].listed) for probe in known):
+            owners = ", ".join(sorted(f"{probe.endpoint} to {probe.cluster!r}" for probe in known))
+            raise OptionsError(f"the endpoints belong to different clusters: {owners}")
+        if name not in (None, known[0].cluster):
+            raise ClusterNotFoundError(f"{endpoints} serves cluster {known[0].cluster!r}, not {name!r}")
+        answers.name = known[0].cluster
+    return answers
 
 
-def _supervised(report: ClusterStatus, content: dict[str, Any], directory: str) -> Answer:
-    content = {"data_directory": directory, **content, "supervised": True}
-    return Answer(content, describe(report, directory), report.conditions)
-
-
-def _through_gateways(left: Survivors, login: Login, *, is_missing_in_ray: bool) -> Answer:
-    view = _fetch_view(left, login)
-    if isinstance(view, str):
-        return _public(left, view, is_missing_in_ray=is_missing_in_ray)
-    if view.supervised is None:
-        return _unsupervised(left, view)
+def conclude(answers: Answers) -> Answer:
+    """Raises SilenceError if nothing has answered."""
+    if (report := answers.report) is not None:
+        if (launcher := launchers.outdated(report)) is not None:
+            report = supervised.conclude(report, [*report.conditions, launchers.condition_of(launcher)])
+        record = run_file.read(report.name)
+        return _supervised(report, as_json(report), "" if record is None else record.data_directory)
+    if not answers.probes:
+        advice = "Check --endpoints and the network, or run `etcray status` on a machine of the cluster"
+        raise _silence(answers, kinds.NO_GATEWAY.found(_no_gateway(answers), advice=advice))
+    view = _best(answers, answers.views)
+    if view is None or view.supervised is None:
+        return _through_gateways(answers, view)
     report = finding.supported(from_json(view.supervised))
-    if left.has_quorum:
+    if answers.reading:
         return _supervised(report, view.supervised, "")
     # The supervisor may reach the leader while these gateways do not.
-    report = msgspec.structs.replace(report, conditions=_with_probes(left, report.conditions))
-    return _supervised(report, {**view.supervised, "serving": False, "ready": False}, "")
-
-
-def _fetch_view(left: Survivors, login: Login) -> GatewayView | str:
-    """Returns the reason if no gateway gives its view. The server's certificate is verified, because the
-    request has the user's credentials."""
-    problem = "no gateway reaches a member"
-    able = sorted((probe for probe in left.probes if probe.listed), key=lambda probe: not probe.has_quorum)
-    for probe in able[:GATEWAYS_ASKED_MAX]:
-        given = {key: value for key, value in login.for_client.items() if value}
-        own = {key: value for key, value in left.tls._asdict().items() if value}
-        if "ca" in given:
-            own.pop("server_cert", None)
-        try:
-            return _ask(probe.endpoint, own | given)
-        except OptionsError as error:  # this user cannot read the cluster's TLS files
-            return str(error)
-        except msgspec.DecodeError as error:
-            problem = f"the answer of {probe.endpoint} cannot be decoded: {error}"
-        except EtcrayError as error:
-            if error.message == USER_EMPTY.message:
-                return "authentication is enabled: log in with --user"
-            problem = error.message
-            if "user" in given and not probe.has_quorum:
-                return f"a login by password needs a quorum ({problem})"
-            if "authentication failed" in problem:
-                break  # further attempts would count towards the limit on failed logins
-    return problem
-
-
-def _ask(endpoint: str, options: dict[str, Any]) -> GatewayView:
-    url = endpoint if sockets.is_secure(endpoint) else f"http://{endpoint}"
-    with client_of(url, "--endpoints", LOGIN_SECONDS, options) as client:
-        return _view_at(client, endpoint)
-
-
-def _view_at(client: Client, endpoint: str) -> GatewayView:
-    _, body = client._as_user(
-        lambda token: answer_of(
-            Exchange(endpoint, client._tls, VIEW_SECONDS), "GET", gateway_view.PATH, token
-        )
-    )
-    return gateway_view.decode_view(body)
+    report = replace(report, conditions=_with_reads(answers, report.conditions))
+    return _supervised(report, view.supervised | {"serving": False, "ready": False}, "")
 
 
 def conditions_at(client: Client) -> Sequence[Condition]:
     """The conditions that the first of the client's gateways to answer knows, or else `Unknown`."""
     problem = ""
-    for endpoint in client.endpoints[:GATEWAYS_ASKED_MAX]:
+    for endpoint in client.endpoints[: sources.GATEWAYS_ASKED_MAX]:
         try:
-            view = _view_at(client, endpoint)
+            view = sources.view_at(client, endpoint)
         except (EtcrayError, msgspec.DecodeError) as error:
             problem = str(error)
             continue
@@ -239,76 +153,141 @@ def conditions_at(client: Client) -> Sequence[Condition]:
     return [kinds.UNKNOWN.found(f"the conditions cannot be checked: {problem}")]
 
 
-def _unsupervised(left: Survivors, view: GatewayView) -> Answer:
-    conditions = _with_probes(left, view.conditions)
-    leading = f"{view.leader} leads" if view.leader else "no leader"
+def _warnings(answers: Answers, *, is_by_name: bool) -> Iterator[str]:
+    if not is_by_name:
+        yield from (f"{endpoint}: {problem}" for endpoint, problem in answers.problems.items())
+    elif answers.report is None and not isinstance(answers.ray_error, ClusterNotFoundError | None):
+        yield str(answers.ray_error)
+
+
+def _best(answers: Answers, told: dict[str, Told]) -> Told | None:
+    """A gateway that reads knows more than one that may be cut off."""
+    ranked = sorted(told, key=lambda one: (one not in answers.reading, not answers.probes[one].listed))
+    return told[ranked[0]] if ranked else None
+
+
+def _supervised(report: ClusterStatus, content: dict[str, Any], directory: str) -> Answer:
+    content = {"data_directory": directory, **content, "supervised": True}
+    return Answer(content, describe(report, directory), report.conditions)
+
+
+# --- if nothing answers -------------------------------------------------------------------------------
+
+
+def _why_silent(answers: Answers, ray: RayPlace, *, is_launched: bool) -> ClusterError:
+    if answers.head_problem and (is_launched or finding.may_exist(answers.name)):
+        return _silence(answers, _head_down(answers))
+    if answers.head_problem:
+        return RayError(answers.head_problem) if ray.address else finding.not_found(answers.name)
+    if isinstance(answers.ray_error, ClusterNotFoundError) and finding.has_gateway_here(answers.name):
+        return _silence(answers, _forgotten(answers))
+    if answers.ray_error is not None:
+        return answers.ray_error
+    advice = "If this lasts, check the supervisor's machine, and see `etcray logs supervisor`"
+    return _silence(answers, kinds.SUPERVISOR_DOWN.found("the supervisor does not answer", advice=advice))
+
+
+def _silence(answers: Answers, cause: Condition) -> SilenceError:
+    found = diagnose([cause], is_observed=False)
+    lines = [f"{_cluster(answers)} {found.state}", *found.summary]
+    if cause.name != kinds.NO_GATEWAY.name:
+        lines.append(_no_gateway(answers) if answers.problems else "To ask a gateway: --endpoints HOST:PORT")
+    return SilenceError("\n".join(lines))
+
+
+def _no_gateway(answers: Answers) -> str:
+    problems = [f"{endpoint}: {problem}" for endpoint, problem in answers.problems.items()]
+    return f"no gateway answers. {'; '.join(problems[:ENDPOINTS_SHOWN])}"
+
+
+def _head_down(answers: Answers) -> Condition:
+    host = answers.head.rpartition("//")[2].rpartition(":")[0].strip("[]")
+    message = f"Ray's head at {answers.head} does not answer, so nothing is restarted or replaced"
+    return kinds.RAY_HEAD_DOWN.found(message, host=host)
+
+
+def _forgotten(answers: Answers) -> Condition:
+    return kinds.SUPERVISOR_DOWN.found(
+        f"the Ray at {answers.head} does not know this cluster, as when its head has lost its state",
+        advice='Leave the members running while they serve. See "After a restart of the head" in failures.md',
+    )
+
+
+def _cluster(answers: Answers) -> str:
+    return f"cluster {answers.name}" if answers.name else "the cluster"
+
+
+# --- without the supervisor's status ------------------------------------------------------------------
+
+
+def _through_gateways(answers: Answers, view: GatewayView | None) -> Answer:
+    told = _best(answers, answers.public) if view is None else view.conditions
+    unknown = unsupervised.UNKNOWN if view is not None else _unknown(answers, has_conditions=told is not None)
+    if told is None:
+        told = [replace(kinds.UNKNOWN.found(f"unknown: {unknown}"), degrades=(kinds.HEALING, kinds.BACKUPS))]
+    conditions = _with_reads(answers, [*_of_ray(answers, told), *told])
+    found = diagnose(conditions)
+    is_unsupervised = bool(kinds.SUPERVISOR_DOWN.among(conditions))
+    listed = {name for probe in answers.probes.values() for name in probe.listed.values()}
+    silent = sorted(one.subject for one in kinds.MEMBER_DOWN.among(conditions))
+    members = sorted(listed.difference(silent)) if view is None else [one.name for one in view.members]
+    headline = f"{_cluster(answers)} {found.state}"
+    if kinds.is_ready(conditions):
+        headline = f"{_cluster(answers)} {'still serves' if is_unsupervised else 'serves'}"
+    if answers.reading:
+        headline += f" at {','.join(sorted(answers.reading)[:ENDPOINTS_SHOWN])} with {', '.join(members)}"
+    content = {"members": [{"name": name} for name in members], "silent_members": silent}
+    details, warnings = [f"unknown: {unknown}"] if answers.public else [], [headline]
+    if view is not None:
+        content, details = msgspec.to_builtins(view), list(_lines_of(view))
+        warnings.append(view.warning)
+        headline += f"; {view.leader} leads" if view.leader and answers.reading else ""
+    content |= {
+        "name": answers.name,
+        "serving": bool(answers.reading),
+        "endpoints": sorted(answers.probes),
+        "unknown": unknown,
+        "supervised": False if is_unsupervised else None,
+        "warning": "; ".join(filter(None, warnings)),
+    }
+    return Answer(content, [headline, *found.lines(), *details], conditions)
+
+
+def _of_ray(answers: Answers, told: Sequence[Condition]) -> Iterator[Condition]:
+    """Why the gateway misses the supervisor, as far as this machine knows."""
+    if not kinds.SUPERVISOR_DOWN.among(told) and not kinds.UNKNOWN.among(told):
+        return
+    if answers.head_problem:
+        yield _head_down(answers)
+    elif answers.head and isinstance(answers.ray_error, ClusterNotFoundError):
+        yield _forgotten(answers)
+
+
+def _unknown(answers: Answers, *, has_conditions: bool) -> str:
+    what = "the details of the conditions" if has_conditions else "alarms, the supervisor and backups"
+    why = answers.refusal or sources.NO_ANSWER
+    if why == USER_EMPTY.message:
+        why = "log in with --user" if answers.reading else "they need a login, which needs a quorum"
+    return f"the leader, and {what}: {why}"
+
+
+def _with_reads(answers: Answers, conditions: Sequence[Condition]) -> tuple[Condition, ...]:
+    failing = {
+        endpoint: "leader" if probe.listed else "member"
+        for endpoint, probe in sorted(answers.probes.items())
+        if endpoint not in answers.reading
+    }
+    return explain(unsupervised.with_reads(conditions, failing, has_succeeded=bool(answers.reading)))
+
+
+def _lines_of(view: GatewayView) -> Iterator[str]:
     rows: list[tuple[str, ...]] = [("member", "id", "role", "term", "applied", *MATCH_TITLES)]
     for member in view.members:
         role = "learner" if member.learner else member.role
         numbers = str(member.term), str(member.applied_index), *match_cells(member)
         rows.append((member.name, member.id, role, *numbers))
-    lines = [
-        f"{left.describe(_state(left, conditions))}; {leading}{name_worst(conditions)}",
-        *map(condition_line, conditions),
-        *columns(rows),
-        *_history_lines(view.history),
-        survivors.ADVICE_IF_LOST,
-    ]
-    content = msgspec.to_builtins(view) | _common(left, unsupervised.UNKNOWN)
-    content |= {"supervised": False, "warning": "; ".join(filter(None, (left.summary, view.warning)))}
-    return Answer(content, lines, conditions)
-
-
-def _public(left: Survivors, problem: str, *, is_missing_in_ray: bool) -> Answer:
-    """`problem` is the reason why no gateway gave its view."""
-    listed = {name for probe in left.probes for name in probe.listed.values()}
-    silent = sorted(listed.difference(left.members))
-    found = probing.conditions_of(left.probes)
-    unknown = f"the leader, and the details of the conditions: {problem}"
-    if found is None:
-        unknown = f"the leader, alarms, the supervisor, the history and backups: {problem}"
-        unchecked = kinds.UNKNOWN.found(f"cannot be checked: {problem}")
-        found = [msgspec.structs.replace(unchecked, degrades=(kinds.HEALING, kinds.BACKUPS))]
-        if is_missing_in_ray:
-            found.append(kinds.SUPERVISOR_DOWN.found())
-    conditions = _with_probes(left, found)
-    state = _state(left, conditions)
-    headline = left.describe(state if is_missing_in_ray else state.removeprefix("still "))
-    lines = [
-        headline + name_worst(conditions),
-        *map(condition_line, conditions),
-        *(f"{name} does not answer" for name in silent),
-        f"unknown: {unknown}",
-        *([survivors.ADVICE_IF_LOST] if is_missing_in_ray else []),
-    ]
-    content = _common(left, unknown) | {
-        "supervised": False if is_missing_in_ray else None,
-        "warning": left.summary if is_missing_in_ray else headline,
-        "members": [{"name": name} for name in left.members],
-        "silent_members": silent,
-    }
-    return Answer(content, lines, conditions)
-
-
-def _state(left: Survivors, conditions: Sequence[Condition]) -> str:
-    """A cluster that serves reads may still refuse writes."""
-    alarms = [one for kind in KIND_OF_ALARM.values() for one in kind.among(conditions)]
-    return kinds.state_of(kinds.worst_first(alarms)) if left.has_quorum and alarms else left.state
-
-
-def _common(left: Survivors, unknown: str) -> dict[str, Any]:
-    return {"name": left.name, "serving": left.has_quorum, "endpoints": left.endpoints, "unknown": unknown}
-
-
-def _with_probes(left: Survivors, conditions: Sequence[Condition]) -> tuple[Condition, ...]:
-    failing = {
-        one.endpoint: "leader" if one.members else "member" for one in left.probes if not one.has_quorum
-    }
-    return unsupervised.with_reads(conditions, failing, has_succeeded=left.has_quorum)
-
-
-def _history_lines(history: HistoryView | None) -> Iterator[str]:
-    if history is None:
+    yield from columns([*rows, *((name, "?", "unknown", *"????") for name in view.silent_members)])
+    if (history := view.history) is None:
         return
     if not history.answers:
         yield f"the history is unavailable: {history.problem}"

@@ -28,7 +28,7 @@ from etcray_storage.protocol.commands import By, PermissionCheck, ReadKind, Righ
 ANSWER_SECONDS: Final = 2.5
 """The timeout for the members and the history, which are asked at the same time."""
 HEAD_START_SECONDS: Final = 0.5
-"""How long only the supervisor is asked for the conditions. `etcray status` waits 4 s for all answers."""
+"""How long only the supervisor is asked for the conditions. `etcray status` waits less than 4 s in all."""
 GAP_SECONDS_MAX: Final = 120.0
 """A gateway checks conditions only on request. After a longer pause, their start times are reset."""
 

@@ -23,6 +23,8 @@ REQUESTS_MAX: Final = 8
 LISTING_ATTEMPTS: Final = 3
 """A gateway waits only briefly for the member list, so a busy member can miss one attempt."""
 ANSWER_BYTES_MAX: Final = 1 << 20
+NOT_A_GATEWAY: Final = "it is not an etcray gateway"
+_READ: Final = "/readyz/linearizable_read"
 _HAS_LEADER: Final = b"\netcd_server_has_leader 1\n"
 _IS_LEARNER: Final = b"\netcd_server_is_learner 1\n"
 
@@ -43,8 +45,6 @@ class Probe(NamedTuple):
     """A linearizable read succeeds."""
     has_leader: bool = False
     """A voter knows a leader. Without `has_quorum`, this gateway does not reach that leader."""
-    tls: Tls | None = None
-    """The TLS settings with which the endpoint was reached."""
 
 
 class _Target(msgspec.Struct):
@@ -62,47 +62,53 @@ def probe_all(endpoints: Sequence[str], options: TlsOptions) -> list[Probe]:
         return list(pool.map(lambda endpoint: _probe(endpoint, tls), asked))
 
 
-def conditions_of(probes: Sequence[Probe]) -> list[Condition] | None:
-    """Return the public conditions from the best of these gateways, or None if it no longer answers."""
-    best = max(probes, key=lambda probe: (probe.has_quorum, len(probe.members)))
-    if best.tls is not None:
-        with suppress(_NoAnswerError, msgspec.DecodeError):
-            _, body = _get(best.endpoint, "/metrics/conditions/json", best.tls)
-            return msgspec.json.decode(body, type=list[Condition])
-    return None
-
-
-def _probe(endpoint: str, tls: Tls) -> Probe:
-    def page(path: str) -> bytes:
-        """Fetch a page. The result is empty if the request fails."""
-        with suppress(_NoAnswerError):
-            status, body = _get(endpoint, path, tls)
-            return body if status == http.client.OK else b""
-        return b""
-
+def identify(endpoint: str, tls: Tls) -> Probe:
+    """Only the fields up to `listed` are set."""
     try:
         labels = _labels(endpoint, tls)
     except _NoAnswerError as error:
         return Probe(endpoint, str(error))
     if labels is None:
-        return Probe(endpoint, "it is not an etcray gateway")
+        return Probe(endpoint, NOT_A_GATEWAY)
     names = {
         one.get("__metrics_path__", "").rpartition("/")[2]: one.get("instance", "")
         for one in labels
         if one.get("role") == "member"
     }
-    paths = ["/readyz/linearizable_read", *(f"/metrics/members/{member}" for member in names)]
+    return Probe(endpoint, cluster=labels[0].get("cluster", "") if labels else "", listed=names)
+
+
+def reads(endpoint: str, tls: Tls) -> bool:
+    """Whether a linearizable read succeeds."""
+    return bool(_page(endpoint, _READ, tls))
+
+
+def conditions_at(endpoint: str, tls: Tls) -> list[Condition] | None:
+    """The conditions as anybody may see them, or None if the gateway does not tell them."""
+    with suppress(msgspec.DecodeError):
+        return msgspec.json.decode(_page(endpoint, "/metrics/conditions/json", tls), type=list[Condition])
+    return None
+
+
+def _probe(endpoint: str, tls: Tls) -> Probe:
+    if (probe := identify(endpoint, tls)).problem:
+        return probe
+    paths = [_READ, *(f"/metrics/members/{member}" for member in probe.listed)]
     with ThreadPoolExecutor(REQUESTS_MAX) as pool:
-        read, *metrics = pool.map(page, paths)
-    return Probe(
-        endpoint,
-        cluster=labels[0].get("cluster", "") if labels else "",
-        listed=names,
-        members=tuple(name for name, own in zip(names.values(), metrics, strict=True) if own),
+        read, *metrics = pool.map(lambda path: _page(endpoint, path, tls), paths)
+    return probe._replace(
+        members=tuple(name for name, own in zip(probe.listed.values(), metrics, strict=True) if own),
         has_quorum=bool(read),
         has_leader=any(_HAS_LEADER in own and _IS_LEARNER not in own for own in metrics),
-        tls=tls,
     )
+
+
+def _page(endpoint: str, path: str, tls: Tls) -> bytes:
+    """The result is empty if the request fails."""
+    with suppress(_NoAnswerError):
+        status, body = _get(endpoint, path, tls)
+        return body if status == http.client.OK else b""
+    return b""
 
 
 def _labels(endpoint: str, tls: Tls) -> list[dict[str, str]] | None:

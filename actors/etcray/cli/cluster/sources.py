@@ -1,0 +1,319 @@
+"""Asks everything that may know a cluster's state at the same time, and keeps what has answered in time.
+
+The sources are Ray's head, the supervisor through Ray, and the gateways that were given or that this
+machine has recorded. Each request has a thread, which is left behind at the deadline. Joining Ray costs more
+than the rest, so it is skipped if a gateway soon gives the supervisor's whole status.
+
+Only a source that is silent is cut off. Joining a Ray whose head answers is work, which a busy machine may
+take longer for: see `_Gathering._deadline`.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import closing, redirect_stdout
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeVar
+
+import msgspec
+
+from etcray.cli.client_options import Login, client_of
+from etcray.cli.interrupts import LEFT_BEHIND
+from etcray.client import Client
+from etcray.client.core import sockets
+from etcray.client.core.plain_http import Exchange
+from etcray.client.core.tls import Tls
+from etcray.client.errors import EtcrayError
+from etcray.client.sql import answer_of
+from etcray.errors import ClusterError, ClusterNotFoundError, NodeError, NotReadyError, OptionsError, RayError
+from etcray.health import kinds
+from etcray.launching import finding
+from etcray.launching.inspection import probing
+from etcray.launching.inspection.probing import Probe
+from etcray.launching.survivors import Gateways
+from etcray.operations import listing
+from etcray.protocol import gateway_view
+from etcray.protocol.conditions import Condition
+from etcray.protocol.gateway_view import GatewayView
+from etcray.protocol.status import ClusterStatus, from_json
+from etcray.runtime import ray_connection
+from etcray_storage.errors import USER_EMPTY
+
+SECONDS: Final = 3.8
+"""More than a gateway waits for its own sources, and with the command's start less than 5 s."""
+SHORTCUT_SECONDS: Final = 1.0
+"""How long the gateways may take before Ray is joined as well."""
+SUPERVISOR_SECONDS: Final = 2.5
+"""The least time that the supervisor gets once Ray is joined."""
+RAY_SECONDS: Final = 30.0
+"""How long Ray may take while nothing shows that it or the supervisor is down."""
+LOGIN_SECONDS: Final = 5.0
+VIEW_SECONDS: Final = 15.0
+GATEWAYS_ASKED_MAX: Final = 3
+"""How many gateways are asked for their view. All are asked for a read."""
+NO_ANSWER: Final = "no answer in time"
+
+Result = TypeVar("Result")
+
+
+class RayPlace(NamedTuple):
+    """Where and how to look for the supervisor."""
+
+    head: str
+    """HOST:PORT of Ray's head; empty if none is known."""
+    address: str | None = None
+    """The user's --address."""
+    is_name_guessed: bool = False
+    """Ray decides which cluster is meant, if it answers."""
+    error: ClusterError | None = None
+    """The outcome of an earlier attempt, which is then not repeated."""
+    cluster_id: int = 0
+    """That of the run record; 0 without one."""
+
+
+@dataclass
+class Answers:
+    name: str
+    head: str = ""
+    head_problem: str = ""
+    """Why Ray's head counts as down; empty if it answers, or if none is known."""
+    report: ClusterStatus | None = None
+    """The supervisor's whole status, which makes the other answers needless."""
+    ray_error: ClusterError | None = None
+    """Why Ray has not given the report."""
+    probes: dict[str, Probe] = field(default_factory=dict)
+    """The cluster's gateways that answer, by endpoint."""
+    problems: dict[str, str] = field(default_factory=dict)
+    """Why the other endpoints do not count."""
+    reading: set[str] = field(default_factory=set)
+    """The endpoints at which a linearizable read has succeeded."""
+    views: dict[str, GatewayView] = field(default_factory=dict)
+    refusal: str = ""
+    """Why a gateway has not given its view."""
+    public: dict[str, Sequence[Condition]] = field(default_factory=dict)
+    """The conditions without their details, which need no login."""
+
+
+def gather(gateways: Gateways, ray: RayPlace | None, login: Login, *, may_log_in: bool = True) -> Answers:
+    """`ray` is None if only the gateways are asked. A password is asked for and sent only if there is a
+    quorum, which a login needs."""
+    with redirect_stdout(sys.stderr):  # Ray prints there
+        return _Gathering(gateways, ray, login, may_log_in).run()
+
+
+def view_at(client: Client, endpoint: str) -> GatewayView:
+    _, body = client._as_user(
+        lambda token: answer_of(
+            Exchange(endpoint, client._tls, VIEW_SECONDS), "GET", gateway_view.PATH, token
+        )
+    )
+    return gateway_view.decode_view(body)
+
+
+class _Requests:
+    """Runs each request in a thread, and hands its result to a function in the waiting thread."""
+
+    def __init__(self) -> None:
+        self.pending: dict[Future[Any], Callable[[Any], None]] = {}
+
+    def start(self, ask: Callable[[], Result], use: Callable[[Result], None], name: str = "") -> None:
+        outcome: Future[Result] = Future()
+
+        def run() -> None:
+            try:
+                outcome.set_result(ask())
+            except BaseException as error:
+                outcome.set_exception(error)
+
+        self.pending[outcome] = use
+        threading.Thread(target=run, name=name or "etcray-status", daemon=True).start()
+
+    def wait(self, until: float) -> None:
+        for outcome in wait(self.pending, max(0.0, until - time.monotonic()), FIRST_COMPLETED).done:
+            self.pending.pop(outcome)(outcome.result())
+
+
+class _Gathering:
+    def __init__(self, gateways: Gateways, ray: RayPlace | None, login: Login, may_log_in: bool) -> None:
+        self._gateways = gateways
+        self._ray = ray
+        self._login = login
+        self._has_password = may_log_in and bool(login.login_user)
+        self._tls = Tls(gateways.probing_tls)
+        self._requests = _Requests()
+        self._asked: list[str] = []
+        """The gateways that were asked for their view."""
+        self._locked: list[str] = []
+        """The gateways that want a login."""
+        self._is_ray_asked = ray is None or ray.error is not None
+        self._joined: Future[float] = Future()
+        self._begun = time.monotonic()
+        head = "" if ray is None else ray.head
+        self._answers = Answers(gateways.name, head, head and f"no Ray answers at {head}: {NO_ANSWER}")
+        self._answers.ray_error = None if ray is None else ray.error
+
+    def run(self) -> Answers:
+        answers = self._answers
+        if not self._login.prompts:
+            _ = self._login.for_client  # checks the options, and hides the secrets
+        if answers.head:
+            self._requests.start(partial(_problem_of_head, answers.head), self._use_head)
+        for endpoint in self._gateways.endpoints:
+            answers.problems[endpoint] = NO_ANSWER
+            self._requests.start(partial(probing.identify, endpoint, self._tls), self._use_probe)
+        self._wait()
+        if answers.report is None and self._login.prompts and self._can_log_in():
+            self._log_in()
+            self._begun = time.monotonic()
+            self._wait()
+        return answers
+
+    def _wait(self) -> None:
+        while self._answers.report is None:
+            self._join_if_due()
+            if not self._login.prompts and self._can_log_in():
+                self._log_in()
+            now, shortcut = time.monotonic(), self._begun + SHORTCUT_SECONDS
+            if not self._requests.pending or now >= self._deadline():
+                return
+            self._requests.wait(shortcut if now < shortcut else self._deadline())
+
+    def _deadline(self) -> float:
+        answers, usual = self._answers, self._begun + SECONDS
+        told = list(answers.public.values())
+        is_ray_pending = self._use_report in self._requests.pending.values()
+        if not is_ray_pending or answers.views or any(map(kinds.SUPERVISOR_DOWN.among, told)):
+            return usual
+        if told or not self._joined.done():
+            return self._begun + RAY_SECONDS
+        return max(usual, self._joined.result() + SUPERVISOR_SECONDS)
+
+    # --- Ray ------------------------------------------------------------------------------------------
+
+    def _use_head(self, problem: str) -> None:
+        self._answers.head_problem = problem
+
+    def _takes_shortcut(self) -> bool:
+        return self._ray is not None and self._ray.address is None and not self._ray.is_name_guessed
+
+    def _join_if_due(self) -> None:
+        if self._is_ray_asked or self._answers.head_problem:
+            return
+        is_early = time.monotonic() < self._begun + SHORTCUT_SECONDS
+        if self._takes_shortcut() and is_early and self._requests.pending and not self._answers.refusal:
+            return
+        self._is_ray_asked = True
+        self._requests.pending[self._joined] = lambda _: None  # the deadline changes
+        self._requests.start(self._ask_supervisor, self._use_report, LEFT_BEHIND)
+
+    def _ask_supervisor(self) -> ClusterStatus | ClusterError:
+        from etcray.cluster import Cluster
+
+        assert self._ray is not None
+        try:
+            name = listing.only_name(self._ray.address) if self._ray.is_name_guessed else self._answers.name
+            with closing(Cluster.connect(name, self._ray.address)) as cluster:
+                self._joined.set_result(time.monotonic())
+                return cluster.status()
+        except (ClusterNotFoundError, NodeError, NotReadyError, RayError) as error:
+            return error
+
+    def _use_report(self, outcome: ClusterStatus | ClusterError) -> None:
+        if not self._joined.done():
+            self._joined.set_result(time.monotonic())
+        if isinstance(outcome, ClusterError):
+            self._answers.ray_error = outcome
+        else:
+            self._answers.report = outcome
+
+    # --- gateways -------------------------------------------------------------------------------------
+
+    def _use_probe(self, probe: Probe) -> None:
+        answers, endpoint = self._answers, probe.endpoint
+        if not self._gateways.is_own(probe):
+            answers.problems[endpoint] = probe.problem or "it belongs to another cluster"
+            return
+        answers.probes[endpoint] = probe
+        del answers.problems[endpoint]
+        self._requests.start(partial(probing.reads, endpoint, self._tls), partial(self._use_read, endpoint))
+        if len(self._asked) < GATEWAYS_ASKED_MAX:
+            self._ask_gateway(endpoint)
+
+    def _use_read(self, endpoint: str, has_succeeded: bool) -> None:
+        if has_succeeded:
+            if not self._answers.reading and endpoint not in self._asked:  # the others may be cut off
+                self._ask_gateway(endpoint)
+            self._answers.reading.add(endpoint)
+
+    def _ask_gateway(self, endpoint: str) -> None:
+        self._asked.append(endpoint)
+        public = partial(probing.conditions_at, endpoint, self._tls)
+        self._requests.start(public, partial(self._use_public, endpoint))
+        self._ask_view(endpoint, self._login.without_password)
+
+    def _use_public(self, endpoint: str, conditions: Sequence[Condition] | None) -> None:
+        if conditions is not None:
+            self._answers.public[endpoint] = conditions
+
+    def _can_log_in(self) -> bool:
+        return self._has_password and not self._answers.reading.isdisjoint(self._locked)
+
+    def _log_in(self) -> None:
+        """Only once, because each wrong password counts towards the limit on failed logins."""
+        self._has_password = False
+        endpoint = next(one for one in self._locked if one in self._answers.reading)
+        self._ask_view(endpoint, self._login.for_client)
+
+    def _ask_view(self, endpoint: str, options: dict[str, Any]) -> None:
+        """The server's certificate is verified, because the request may have the user's credentials."""
+        given = {key: value for key, value in options.items() if value}
+        own = {key: value for key, value in self._gateways.tls._asdict().items() if value}
+        if "ca" in given:
+            own.pop("server_cert", None)
+        self._requests.start(partial(_view, endpoint, own | given), partial(self._use_view, endpoint))
+
+    def _use_view(self, endpoint: str, view: GatewayView | str) -> None:
+        answers = self._answers
+        if view == USER_EMPTY.message:
+            self._locked.append(endpoint)
+            answers.refusal = answers.refusal or USER_EMPTY.message
+        elif isinstance(view, str):
+            answers.refusal = view
+        else:
+            answers.views[endpoint] = view
+            answers.report = answers.report or self._whole_report(view)
+
+    def _whole_report(self, view: GatewayView) -> ClusterStatus | None:
+        """The status that Ray would give. Only an operator gets the field `tuning`."""
+        if self._ray is None or not self._takes_shortcut() or "tuning" not in (view.supervised or ()):
+            return None
+        report = finding.supported(from_json(view.supervised or {}))
+        is_outdated = kinds.RAY_HEAD_DOWN.among(report.conditions)
+        return None if is_outdated or self._ray.cluster_id not in (0, report.cluster_id) else report
+
+
+def _problem_of_head(address: str) -> str:
+    try:
+        ray_connection.check_reachable(address)
+    except RayError as error:
+        return str(error)
+    return ""
+
+
+def _view(endpoint: str, options: dict[str, Any]) -> GatewayView | str:
+    """Returns the reason if the gateway does not give its view."""
+    url = endpoint if sockets.is_secure(endpoint) else f"http://{endpoint}"
+    try:
+        with client_of(url, "--endpoints", LOGIN_SECONDS, options) as client:
+            return view_at(client, endpoint)
+    except OptionsError as error:  # this user cannot read the cluster's TLS files
+        return str(error)
+    except msgspec.DecodeError as error:
+        return f"the answer of {endpoint} cannot be decoded: {error}"
+    except EtcrayError as error:
+        return error.message
