@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -93,7 +94,7 @@ def test_a_worker_finds_its_gateway_while_the_head_is_down(cluster, monkeypatch)
         assert code == 0
         assert text.startswith(f"cluster test still serves at {cluster.address} with m1, m2, m3; m")
         assert "nothing is restarted or replaced" in text
-        assert "unknown without the supervisor" in text
+        assert re.search(r"(?m)^consequences: .*Unknown", text)
     assert "unsupervised" in CliRunner().invoke(app, ["list"]).stdout
     with pytest.raises(ClusterNotFoundError):
         run("--name=other")

@@ -32,6 +32,10 @@ def _of_its_peers(one: Condition, candidates: list[Condition]) -> list[Condition
     return found if {other.subject for other in found}.issuperset(one.peers) else []
 
 
+def _if_only_it_knows(one: Condition, candidates: list[Condition]) -> list[Condition]:
+    return candidates if one.subject == kinds.SUPERVISOR else []
+
+
 _HOST: Final = (kinds.HOST_DOWN, _on_its_host)
 _MEMBERS: Final = (kinds.MEMBER_DOWN, _anywhere)
 _PEERS: Final = (kinds.MEMBER_DOWN, _of_its_peers)
@@ -66,9 +70,9 @@ EXPLAINED_BY: Final[dict[Kind, tuple[tuple[Kind, Relation], ...]]] = {
     kinds.FOLLOW_BEHIND: (_HOST, *_NO_CONSENSUS),
     kinds.COMPACTION_OVERDUE: _NO_CONSENSUS,
     kinds.CLUSTER_VERSION_PENDING: _NO_CONSENSUS,
-    kinds.SUPERVISOR_DOWN: ((kinds.RAY_HEAD_DOWN, _anywhere),),
     kinds.RAY_HEAD_DOWN: (_HOST,),
-    kinds.SUPERVISOR_DOWN: (_HOST,),
+    kinds.SUPERVISOR_DOWN: (_HOST, (kinds.RAY_HEAD_DOWN, _anywhere)),
+    kinds.UNKNOWN: ((kinds.SUPERVISOR_DOWN, _if_only_it_knows),),
     kinds.SUPERVISOR_STALLED: ((kinds.RAY_HEAD_DOWN, _anywhere),),
 }
 """For each kind, its possible causes. The first that holds counts. No kind may lead back to itself."""

@@ -14,6 +14,8 @@ from etcray.protocol.conditions import Condition, Severity
 CRITICAL, WARNING, INFO = Severity
 HEALING: Final = "healing"
 BACKUPS: Final = "backups"
+SUPERVISOR: Final = "supervisor"
+"""The subject of an `Unknown` that only the supervisor could answer."""
 NOT_READY: Final = "is not ready"
 UNKNOWN_STATE: Final = "is in an unknown state"
 

@@ -128,7 +128,8 @@ def _of_silent(names: Mapping[MemberId, str], silent_hosts: Mapping[MemberId, st
 
 def _of_observer() -> Iterator[Condition]:
     yield kinds.SUPERVISOR_DOWN.found()
-    yield replace(kinds.UNKNOWN.found(f"unknown without the supervisor: {UNKNOWN}"), advice="")
+    found = kinds.UNKNOWN.found(f"unknown without the supervisor: {UNKNOWN}", kinds.SUPERVISOR)
+    yield replace(found, advice="")
 
 
 def _history_view(history: HistoryStatus | str | None) -> HistoryView | None:
