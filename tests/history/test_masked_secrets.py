@@ -180,6 +180,23 @@ def test_an_export_says_that_it_is_masked(served, tmp_path):
         assert not reveals(connection.sql("SELECT value, value_json FROM history").fetchall())
 
 
+def test_an_export_with_the_values_is_not_continued_with_masks(served, tmp_path):
+    run(served, "history", "export", tmp_path, "--to=2", "--show-secrets")
+    before = {path: path.read_bytes() for path in tmp_path.iterdir()}
+    with pytest.raises(CommandFailedError, match="give --show-secrets"):
+        run(served, "history", "export", tmp_path)
+    with pytest.raises(CommandFailedError, match="show_secrets=True"):
+        served.kv.duckdb(tmp_path)
+    assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before
+    assert "Warning" not in run(served, "history", "export", tmp_path, "--to=3", "--show-secrets").stderr
+
+    state = json.loads((tmp_path / STATE).read_text())
+    del state["shows_secrets"]  # as 0.3 wrote it, whose scheduled jobs have no such option
+    (tmp_path / STATE).write_text(json.dumps(state))
+    assert "lacks the values of Kubernetes Secrets" in run(served, "history", "export", tmp_path).stderr
+    assert reveals(parquet.read_table(min(tmp_path.glob("*.parquet"))).to_pylist())
+
+
 @pytest.mark.parametrize(
     "command",
     [

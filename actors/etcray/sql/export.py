@@ -128,6 +128,12 @@ class Export:
         """`show_secrets` says whether `ask` asks for the values of Kubernetes Secrets."""
         if show_secrets and directory.state.has_masked_secrets:
             raise other_content(directory.path, " (its Kubernetes Secrets are masked)")
+        if not show_secrets and directory.state.shows_secrets and directory.files:
+            raise CommandFailedError(
+                f"{directory.path} was exported with the values of Kubernetes Secrets: give --show-secrets "
+                "(in Python, show_secrets=True) to update it, or export to another directory"
+            )
+        self._show_secrets = show_secrets
         self._directory = directory
         self._query = ask
         self._rows_per_file = rows_per_file
@@ -254,15 +260,15 @@ class Export:
 
     def _claim(self, gaps: Sequence[Gap]) -> None:
         """Refuse a directory that holds another history's export. Record this history's lineage and
-        permissions before any of its rows is written."""
+        permissions, and whether Secrets are shown, before any of its rows is written."""
         directory, (lineage, permissions) = self._directory, self._source
         state = directory.state
         if directory.files:
             known = state.lineage
             if why := self._why_foreign(known) or self._why_different(gaps, is_known=known is not None):
                 raise other_content(directory.path, f" ({why})")
-        if (state.lineage, state.permissions) != self._source:
-            state.lineage, state.permissions = lineage, permissions
+        if (state.lineage, state.permissions) != self._source or state.shows_secrets != self._show_secrets:
+            state.lineage, state.permissions, state.shows_secrets = lineage, permissions, self._show_secrets
             directory.save_state()
 
     def _why_foreign(self, known: Lineage | None) -> str:

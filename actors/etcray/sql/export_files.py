@@ -74,6 +74,8 @@ class State(msgspec.Struct):
     """The exporting user's permissions, as the metadata of a query result gives them."""
     has_masked_secrets: bool = False
     """Whether the files lack values of Kubernetes Secrets, which were masked."""
+    shows_secrets: bool = False
+    """Whether a run has asked for the values of Kubernetes Secrets. Every later run then has to."""
 
 
 def other_content(path: Path, why: str = "") -> CommandFailedError:
