@@ -54,6 +54,7 @@ def released(tmp_path_factory):
         text = text.replace(
             "from etcray.client.objects import queue_calls", "import released_queue_calls as queue_calls"
         )
+        text = text.replace("import calls, loans, steps", "import calls, spares as loans, steps")
         (folder / f"released_{name}.py").write_text(
             re.sub(r"etcray\.client\.objects\.(?=queue_)", "released_", text)
         )
