@@ -111,7 +111,7 @@ def _wrong_disks(reason: reasons.WrongDisks) -> Exception:
             return DataDirectoryError(
                 f"refusing to create cluster {name!r}, as {directory} cannot be read on "
                 f"{'; '.join(unread)}. Whether it has this cluster's data is unknown: repair that Ray node, "
-                "and try again"
+                "or stop it if it never had that data, and try again"
             )
         case reasons.NoSingleCluster():
             return OptionsError(_list_of_clusters(reason))
@@ -281,8 +281,8 @@ def _cluster_note(note: reasons.ClusterNote) -> str:
             )
         case reasons.MembersOutsideRay(survivors):
             return (
-                f"warning: {survivors}. Those members rejoin once their machines join this Ray. First check "
-                "with `etcray status` there that they still have no quorum"
+                f"warning: {survivors}. If `etcray status` on those machines still finds no quorum, restart "
+                "Ray there (`ray stop`, then `ray start --address`), so that their members can rejoin"
             )
         case reasons.NewCluster(directory, neighbours):
             names = ", ".join(sorted({one.name for one in neighbours}))
