@@ -138,7 +138,7 @@ def test_every_output_says_the_same(failure, served, monkeypatch):
     in_ray = [one.labels for one in samples(status, []) if one.metric == "etcray_condition"]
     assert [(name, severity, subject, host) for subject, host, name, severity, _ in in_ray] == wanted
     assert [labels[-1] for labels in in_ray] == [one.cause for one in conditions]
-    assert console["diagnosis"]["step"] == diagnose(conditions).step
+    assert as_seen(console["causes"]) == identities(diagnose(conditions).unexplained)
 
 
 def exit_code(failure, required):

@@ -72,6 +72,13 @@ class Diagnosis(NamedTuple):
         return f"{'; '.join(messages)} ({names}{where and f' on {where}'}{_since(since_ms)})"
 
     @property
+    def unexplained(self) -> list[Condition]:
+        """`causes` and `others`. The first has the next step, which stands for all causes of its kind."""
+        first = [replace(one, advice=self.step) for one in self.causes[:1]]
+        rest = [replace(one, advice="") if one.name == first[0].name else one for one in self.causes[1:]]
+        return [*first, *rest, *self.others]
+
+    @property
     def hidden(self) -> str:
         """One line that counts the consequences; empty if there are none."""
         names = ", ".join(dict.fromkeys(one.name for one in self.consequences))

@@ -523,14 +523,7 @@ def condition_changes(before: Sequence[Condition], now: Sequence[Condition]) -> 
 
 
 def _alarms(conditions: Sequence[Condition]) -> dict[tuple[str, str], Condition]:
-    """The root causes that need a person. Those of the diagnosis have its next step as their advice."""
-    found = diagnose(conditions)
-    first = [msgspec.structs.replace(one, advice=found.step) for one in found.causes[:1]]
-    rest = [
-        msgspec.structs.replace(one, advice="") if one.name == first[0].name else one
-        for one in found.causes[1:]
-    ]
-    return {(one.name, one.subject): one for one in (*first, *rest, *found.others) if one.needs_person}
+    return {(one.name, one.subject): one for one in diagnose(conditions).unexplained if one.needs_person}
 
 
 def _gist_of(condition: Condition) -> str:

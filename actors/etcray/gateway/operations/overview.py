@@ -115,8 +115,7 @@ def build_overview(
 def diagnosed(conditions: Sequence[Condition]) -> dict[str, Any]:
     """The fields from which the console shows the state of the cluster, and why."""
     found = diagnose(conditions)
-    shown = {"cause": found.cause, "step": found.step, "others": found.others, "hidden": found.hidden}
-    return {"state": found.state, "diagnosis": shown}
+    return {"state": found.state, "causes": found.unexplained}
 
 
 def with_answers(last: ClusterStatus, answered: Sequence[MemberStatus]) -> ClusterStatus:

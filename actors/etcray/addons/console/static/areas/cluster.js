@@ -153,22 +153,8 @@ function showState(overview) {
 }
 
 /** @param {Overview} overview */
-function showNotices({ problem, conditions, diagnosis: { cause, step, others, hidden } }) {
-  const { severity } = conditions[0] ?? { severity: "info" };
-  return [
-    cause &&
-      element(
-        "p",
-        { class: NOTICE_CLASSES[severity], role: severity === "critical" ? "alert" : undefined },
-        element("strong", {}, "Cause:"),
-        ` ${cause}. `,
-        element("strong", {}, "Next:"),
-        ` ${step}.`,
-      ),
-    ...others.map(showCondition),
-    hidden && element("p", { class: "quiet" }, hidden),
-    problem && notice(`Not up to date: ${problem}.`),
-  ];
+function showNotices({ problem, causes }) {
+  return [...causes.map(showCondition), problem && notice(`Not up to date: ${problem}.`)];
 }
 
 /** @param {Condition} condition */

@@ -40,8 +40,7 @@
  * @property {boolean} ready
  * @property {boolean} healthy
  * @property {string} state
- * @property {Condition[]} conditions The worst first.
- * @property {{ cause: string, step: string, others: Condition[], hidden: string }} diagnosis
+ * @property {Condition[]} causes The worst first.
  * @property {string} membership The current membership step.
  * @property {string} next_name
  * @property {number} seconds
