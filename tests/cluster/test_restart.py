@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 
 from etcray import Cluster
 from etcray.protocol.status import ClusterStatus
+from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
@@ -49,3 +51,7 @@ def test_clients_go_on_while_every_process_is_replaced(tmp_path: Path) -> None:
         assert (pair.text, pair.version) == (str(answered), answered)
         assert answered > 100
         assert steps[0] == "restarting the supervisor"
+        log = tmp_path / "restarted" / "supervisor.log"
+        restarted = {"supervisor", *(actor.name for actor in cluster.status().actors)}
+        wait_for(lambda: set(re.findall(r" restarted who=(\S+)", log.read_text())) == restarted, "the events")
+        assert " died " not in log.read_text()
