@@ -27,6 +27,7 @@ from etcray.client import Client, EtcrayError
 from etcray.support.processes import descendants, wait_until_gone
 from etcray_bench import failures
 from etcray_bench.etcd import free_ports
+from etcray_storage.backup.overview import overview_of
 from tests.cluster.hosts import PROGRAMS, Hosts
 from tests.storage.backup.locations import AnyLocation, only_on
 from tests.suites import REPEAT
@@ -218,3 +219,45 @@ def test_the_restore_runs_on_a_worker_if_the_head_has_no_member(tmp_path: Path) 
                 assert not list(hosts.disk(1).glob("data/*/member*"))
         finally:
             hosts.end()
+
+
+@pytest.mark.long(part="hosts")
+@pytest.mark.timeout(900)
+def test_a_restore_waits_for_a_late_disk_only_if_it_may_be_newer(tmp_path: Path) -> None:
+    hosts = Hosts(2)
+    safe = (f"--data-dir={hosts.directory}/data", f"--backup-dir={tmp_path}", "--auto-restore", "--nodes=1")
+
+    def up(address: str, *options: str) -> subprocess.Popen[str]:
+        hosts.running.append(
+            hosts.start(1, "etcray", "up", "--detach", f"--address={address}", *safe, *options)
+        )
+        return hosts.running[-1]
+
+    def stop_and_lose_the_head() -> str:
+        hosts.run(1, "etcray", "down")
+        for number in (1, 2):
+            hosts.restart(number)
+        shutil.rmtree(hosts.disk(1) / "data")
+        return hosts.start_ray(1)
+
+    def value() -> list[str]:
+        return hosts.run(1, "etcray", "get", "key", f"--endpoints={hosts.addresses[1]}:2379").split()
+
+    try:
+        assert "created" in "".join(
+            up(hosts.start_ray(1, 2), f"--members-on={hosts.address(2)}").communicate()
+        )
+        wait_for(lambda: overview_of(str(tmp_path)).nodes, "a backup and the record of the nodes", 200)
+        hosts.run(1, "etcray", "put", "key", "late", f"--endpoints={hosts.address(1)}:2379")
+
+        waiting = up(stop_and_lose_the_head(), "--backup-continuous", "--members-on=CPU")
+        assert any("newer than the backup: host2" in line for line in waiting.stderr)
+        hosts.start_ray(2)
+        assert "auto-restore: using the data" in "".join(waiting.communicate())
+        assert value() == ["key", "late"]
+
+        said = "".join(up(stop_and_lose_the_head()).communicate())
+        assert ("auto-restore: restored" in said, "newer than the backup" in said) == (True, False), said
+        assert value() == ["key", "late"]
+    finally:
+        hosts.end()
