@@ -30,6 +30,7 @@ What is checked
     acknowledged setting, redaction or erasure is undone, in the log or in an actor (`promises`). No gateway
     loses its link to a serving leader, or its last link to a running history. No member is killed for being
     cut off. A gateway or history copy is restarted if it hangs, and never for being busy or out of reach.
+    `test_diagnosis` has a table of faults. It reads the status after each, and follows the advice.
 
 Out of scope
     Raft itself (`tests.simulation`), a supervisor without Ray's head, the autoscaler, and real files. A host

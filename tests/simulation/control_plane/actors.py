@@ -302,6 +302,7 @@ class History(Actor):
             problem="",
             damage=[],
             copy=CopyStatus(),
+            has_backup_schedule=bool(self.cluster.history and self.cluster.history.backups),
             supported_version=versions.NEWEST,
             **dict.fromkeys(zeros, 0),
         )
