@@ -173,6 +173,30 @@ def test_a_secret_is_masked_until_it_is_asked_for(page: Page, cluster: ServedClu
     page.wait_for_text("aHVudGVyMg==", ".difference")
 
 
+def test_a_secret_that_is_unreadable_or_replaced_is_masked_too(page: Page, cluster: ServedCluster) -> None:
+    unreadable, replaced = "/registry/secrets/shop/raw", "/replaced/db"
+    with Client(cluster.address) as client:
+        since = client.put(unreadable, b"\xd9hunter1").revision
+        client.put(unreadable, "token: hunter2")
+        client.put(replaced, secret({"password": "hunter2"}, is_protobuf=False))
+        client.put(replaced, "text")
+    for view, place, text in (
+        (f"keys?key={unreadable}", "main", "Hex"),
+        ("keys?search=token:", "main", "Found: 1"),
+        (f"time?since={since}", ".changes", replaced),
+        (f"time?key={unreadable}", ".comparison", "The whole value"),
+        (f"time?key={replaced}", ".difference", "password"),
+    ):
+        page.go(f"{page.address}#/{view}")
+        page.wait_for_text(text, place)
+        assert not reveals(page.text("body")), view
+        assert "--show-secrets" not in page.text("body"), view
+    page.click("input[name=secrets]")
+    page.wait_for_text("aHVudGVyMg==", ".difference")
+    page.go(f"{page.address}#/time?key={unreadable}&secrets=1")
+    page.wait_for_text("hunter2", ".difference")
+
+
 @pytest.mark.parametrize("had_ttl", [False, True])
 def test_a_version_is_restored_with_its_own_deadline(
     page: Page, cluster: ServedCluster, had_ttl: bool

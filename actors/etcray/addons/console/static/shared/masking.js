@@ -7,15 +7,24 @@ export const BEFORE = `${MASK} (before)`;
 export const AFTER = `${MASK} (after)`;
 const PUBLIC_PATH = /^(apiVersion|kind|metadata|type|immutable)($|[.[])/;
 const LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration";
+/** Matches the keys at which the API server stores Secrets, in JavaScript and in SQL. */
+export const SECRET_KEY = String.raw`/(?:registry|kubernetes\.io)/secrets/(?:[^/]+/)?[^/]+$`;
 
 /** Whether this field of a Secret may be shown. @param {string} path */
 export function isPublic(path) {
   return PUBLIC_PATH.test(path);
 }
 
-/** @param {Structure} node */
-export function isSecret(node) {
-  return literalOf(memberOf(node, "kind")) === '"Secret"' && literalOf(memberOf(node, "apiVersion")) === '"v1"';
+/**
+ * The Secret that a value is, or null. One that cannot be decoded is known by its key, and is a single mask.
+ * @param {string} key
+ * @param {Structure | null} node The decoded value.
+ */
+export function secretOf(key, node) {
+  if (!node) {
+    return new RegExp(SECRET_KEY).test(key) ? maskOf(MASK) : null;
+  }
+  return literalOf(memberOf(node, "kind")) === '"Secret"' && literalOf(memberOf(node, "apiVersion")) === '"v1"' ? node : null;
 }
 
 /**

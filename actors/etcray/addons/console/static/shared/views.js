@@ -4,7 +4,7 @@
 import { toBytes, toText } from "./bytes.js";
 import { post } from "./calls.js";
 import { count } from "./format.js";
-import { AFTER, BEFORE, isSecret, masked } from "./masking.js";
+import { AFTER, BEFORE, masked, secretOf } from "./masking.js";
 import { readJson, toJson, toYaml } from "./structure.js";
 
 /** @typedef {{ name: string, read: () => string, secret?: Structure, bytes?: Base64 }} View
@@ -20,16 +20,18 @@ const KUBERNETES = "k8s\0";
  * @param {Base64} value
  * @param {number} [revision] The value's revision.
  * @param {AbortSignal} [signal]
+ * @param {Base64} [key] The value's key.
  * @returns {Promise<View[]>}
  */
-export async function viewsOf(value, revision, signal) {
+export async function viewsOf(value, revision, signal, key = "") {
   const object = atob(value.slice(0, 8)).startsWith(KUBERNETES) ? await decoded(value, revision, signal) : null;
   const text = object ? null : toText(value);
   const structure = text === null ? object : readJson(text);
   /** @type {View[]} */
   const views = [];
-  if (structure && isSecret(structure)) {
-    views.push({ name: "Masked", read: () => asKubectlShows(masked(structure)), secret: structure });
+  const secret = value && secretOf(atob(key), structure);
+  if (secret) {
+    views.push({ name: "Masked", read: () => asKubectlShows(masked(secret)), secret });
   }
   if (structure && text === null) {
     views.push({ name: "Kubernetes", read: () => asKubectlShows(structure) });

@@ -30,7 +30,7 @@ export async function showKey(place, key, signal) {
     const found = await readPair(key, signal);
     const { pair, revision } = found;
     isWritable ??= await mayWrite(key, signal); // after the first read, which may have asked for a login
-    const views = pair ? await viewsOf(pair.value, pair.mod_revision, signal) : [];
+    const views = pair ? await viewsOf(pair.value, pair.mod_revision, signal, key) : [];
     if (!shown || (revision >= shown.revision && pair?.mod_revision !== shown.pair?.mod_revision)) {
       shown = found;
       fill(content, pair ? [...showPair(pair, views, signal), showActions(isWritable)] : showNothing(key));

@@ -6,6 +6,7 @@ import { sql } from "../../shared/calls.js";
 import { showError } from "../../shared/components.js";
 import { addressOf, element, fill } from "../../shared/dom.js";
 import { count } from "../../shared/format.js";
+import { SECRET_KEY } from "../../shared/masking.js";
 
 const FOUND_MAX = 200;
 const AROUND = 40;
@@ -16,7 +17,8 @@ const OWN = "/etcray";
 
 const QUERY = `
   SELECT key, strpos(lower(key_text), lower($text)) > 0 AS is_name,
-    CASE WHEN strpos(lower(value_text), lower($text)) > 0 AND NOT regexp_matches(value_text, '${SECRET}') THEN
+    CASE WHEN strpos(lower(value_text), lower($text)) > 0 AND NOT regexp_matches(value_text, '${SECRET}')
+      AND NOT regexp_matches(coalesce(key_text, key::VARCHAR), '${SECRET_KEY}') THEN
       substr(value_text, greatest(1, strpos(lower(value_text), lower($text)) - ${AROUND}), length($text) + ${2 * AROUND})
     END AS part,
     coalesce(starts_with(key_text, '${OWN}/'), false) AND NOT contains(lower($text), '${OWN}') AS is_hidden

@@ -239,7 +239,7 @@ export function showLate(source) {
 
 /** @param {Entry} row @param {boolean} showsSecrets */
 export function showFields(row, showsSecrets) {
-  const isMasked = row.full_kind === "Secret" && !showsSecrets;
+  const isMasked = row.full_kind === "Secret" && !showsSecrets; // a history of 0.3 masks nothing
   return row.fields.map((field) => showField(isMasked && !isPublic(field.path) ? maskedField(field) : field));
 }
 

@@ -199,12 +199,15 @@ export async function valueAt(key, revision, signal) {
  * @property {number} changes
  */
 
+/** The end of a warning that says how to ask for the values of Secrets elsewhere. The page has a checkbox for that. */
+const SECRETS_MASKED = /(^|; )the values of Kubernetes Secrets are masked: .*$/;
+
 /** @param {Record<string, any>} filters The arguments of `change_log`. @param {AbortSignal} signal */
-export async function changeLog(filters, signal) {
+export async function changeLog(filters, signal, showsSecrets = false) {
   const named = Object.keys(filters).map((name) => `"${name}" := $${name}`);
-  const { columns, rows, warning } = await sql(`FROM change_log(${named.join(", ")})`, filters, { signal, showsSecrets: true });
+  const { columns, rows, warning } = await sql(`FROM change_log(${named.join(", ")})`, filters, { signal, showsSecrets });
   const entries = rows.map((row) => /** @type {Entry} */ (Object.fromEntries(columns.map(({ name }, at) => [name, row[at]]))));
-  return { entries, warning };
+  return { entries, warning: warning?.replace(SECRETS_MASKED, ""), isMasked: SECRETS_MASKED.test(warning ?? "") };
 }
 
 /** A change's revision and key, as the argument `resume` of `change_log` has them after its count. @param {Entry} change */
@@ -219,15 +222,17 @@ export function positionOf({ mod_revision, key }) {
  * @param {AbortSignal} signal
  * @param {string} [before] Only the changes before this `positionOf` one.
  */
-export async function searchChanges(filters, tell, signal, before) {
+export async function searchChanges(filters, tell, signal, before, showsSecrets = false) {
   /** @type {Entry[]} */
   const changes = [];
   /** @type {Map<string | null, Entry>[]} */
   const [marks, hidden] = [new Map(), new Map()];
   const warnings = [];
+  let hasMasks = false;
   const start = before ? `0:${before}` : "";
   for (let resume = /** @type {string | null} */ (start); resume !== null; ) {
-    const { entries, warning } = await changeLog({ ...filters, resume }, signal);
+    const { entries, warning, isMasked } = await changeLog({ ...filters, resume }, signal, showsSecrets);
+    hasMasks ||= isMasked;
     warnings.push(resume === start ? warning : "");
     changes.unshift(...entries.filter(({ entry }) => entry === "change"));
     resume = null;
@@ -247,7 +252,7 @@ export async function searchChanges(filters, tell, signal, before) {
   }
   const placeOf = (/** @type {Entry} */ row) => row.mod_revision ?? Number.MAX_SAFE_INTEGER;
   const entries = [...marks.values(), ...changes].sort((one, other) => placeOf(one) - placeOf(other));
-  return { entries, hidden: [...hidden.values()], warnings: warnings.filter(Boolean) };
+  return { entries, hidden: [...hidden.values()], warnings: warnings.filter(Boolean), hasMasks };
 }
 
 /** @typedef {{ revision: number, version: number, hasValue: boolean, change: Entry }} Version */
@@ -261,12 +266,13 @@ export async function lastRevisionOf(key, until, signal) {
 /**
  * The newest changes of a key up to a revision, with what changed. `hidden` counts the others by their category,
  * and `gaps` says which may be missing.
- * @param {Base64} key @param {number} until @param {number} limit @param {boolean} withStatus @param {AbortSignal} signal
- * @returns {Promise<{ versions: Version[], hidden: Record<string, number>, gaps: string[] }>}
+ * @param {Base64} key @param {number} until @param {number} limit @param {boolean} withStatus @param {boolean} showsSecrets
+ * @param {AbortSignal} signal
+ * @returns {Promise<{ versions: Version[], hidden: Record<string, number>, gaps: string[], hasSecrets: boolean }>}
  */
-export async function versionsOf(key, until, limit, withStatus, signal) {
+export async function versionsOf(key, until, limit, withStatus, showsSecrets, signal) {
   const filters = { until, one_key: { base64: key }, show: withStatus ? "all" : "initial", newest: limit };
-  const { entries, hidden } = await searchChanges(filters, () => {}, signal);
+  const { entries, hidden, hasMasks } = await searchChanges(filters, () => {}, signal, undefined, showsSecrets);
   const changes = new Map(entries.filter(({ entry }) => entry === "change").map((one) => [one.mod_revision, one]));
   const query = `SELECT mod_revision, version, op = 'put' AND value IS NOT NULL FROM history_of($key)
     WHERE mod_revision BETWEEN $first AND $until AND list_contains($revisions::BIGINT[], mod_revision) ORDER BY mod_revision DESC`;
@@ -276,11 +282,12 @@ export async function versionsOf(key, until, limit, withStatus, signal) {
     versions: rows.map(([revision, version, hasValue]) => ({ revision, version, hasValue, change: /** @type {Entry} */ (changes.get(revision)) })),
     hidden: Object.fromEntries(hidden.map((one) => [one.category, one.changes])),
     gaps: entries.filter(({ entry }) => entry === "gap").map(({ note }) => note ?? ""),
+    hasSecrets: hasMasks || entries.some(({ full_kind }) => full_kind === "Secret"),
   };
 }
 
-/** The change of a key at a revision, with its status. @param {Base64} key @param {number} revision @param {AbortSignal} signal */
-export async function changeAt(key, revision, signal) {
-  const { entries } = await changeLog({ since: revision - 1, until: revision, one_key: { base64: key }, show: "all" }, signal);
+/** The change of a key at a revision, with its status. @param {Base64} key @param {number} revision @param {boolean} showsSecrets @param {AbortSignal} signal */
+export async function changeAt(key, revision, showsSecrets, signal) {
+  const { entries } = await changeLog({ since: revision - 1, until: revision, one_key: { base64: key }, show: "all" }, signal, showsSecrets);
   return entries.find(({ entry }) => entry === "change");
 }

@@ -43,7 +43,8 @@ export async function showVersions(place, key, address, until, signal) {
       return; // another key was written
     }
     const withStatus = /status|all/.test(address.get("show") ?? "");
-    const read = (/** @type {number} */ last, limit = VERSIONS_MAX) => versionsOf(key, last, limit, withStatus, signal);
+    const showsSecrets = wereSecretsAskedFor && address.has("secrets");
+    const read = (/** @type {number} */ last, limit = VERSIONS_MAX) => versionsOf(key, last, limit, withStatus, showsSecrets, signal);
     // Choosing a version renders the list again. It keeps the older versions that were loaded, and its position.
     const shown = [...place.querySelectorAll(".version-list")].find((one) => one.getAttribute("data-key") === key);
     const loaded = shown?.querySelectorAll("tbody tr").length ?? 0;
@@ -57,8 +58,8 @@ export async function showVersions(place, key, address, until, signal) {
     }
     const later = Number(address.get("new")) || (found.versions[0]?.revision ?? newest);
     const earlier = Number(address.get("old")) || ((await lastRevisionOf(key, later - 1, signal)) ?? later - 1);
-    const change = found.versions.find(({ revision }) => revision === later)?.change ?? (await changeAt(key, later, signal));
-    const choice = { earlier, later, showsSecrets: wereSecretsAskedFor && address.has("secrets") };
+    const change = found.versions.find(({ revision }) => revision === later)?.change ?? (await changeAt(key, later, showsSecrets, signal));
+    const choice = { earlier, later, showsSecrets };
     const comparison = element("div", { class: "comparison" }, "…");
     const list = element("table", { class: "versions" }, head(), element("tbody", {}));
     let oldest = until;
@@ -73,10 +74,11 @@ export async function showVersions(place, key, address, until, signal) {
     };
     add(found);
     const kind = (change ?? found.versions[0]?.change)?.full_kind;
-    const options = kind && showOptions(kind, withStatus, found.hidden.status, choice.showsSecrets);
+    const hasSecrets = showsSecrets || found.hasSecrets || kind === "Secret";
+    const options = (kind || hasSecrets) && showOptions(hasSecrets, withStatus, found.hidden.status, showsSecrets);
     const scroller = element("div", { class: "version-list", "data-key": key }, list, older);
     const scrollTop = shown?.scrollTop;
-    fill(content, gaps, change && showChange(change, choice.showsSecrets), options, scroller, comparison);
+    fill(content, gaps, change && showChange(change, showsSecrets), options, scroller, comparison);
     frame();
     if (scrollTop) {
       scroller.scrollTop = scrollTop;
@@ -105,8 +107,8 @@ function showChange(change, showsSecrets) {
   );
 }
 
-/** @param {string} kind @param {boolean} withStatus @param {number | undefined} hidden @param {boolean} showsSecrets */
-function showOptions(kind, withStatus, hidden, showsSecrets) {
+/** @param {boolean} hasSecrets @param {boolean} withStatus @param {number | undefined} hidden @param {boolean} showsSecrets */
+function showOptions(hasSecrets, withStatus, hidden, showsSecrets) {
   const status = element("input", { type: "checkbox", name: "status", checked: withStatus, onchange: () => go({ show: withStatus ? null : "status" }) });
   const toggleSecrets = () => {
     wereSecretsAskedFor = true;
@@ -118,7 +120,7 @@ function showOptions(kind, withStatus, hidden, showsSecrets) {
     { class: "buttons categories" },
     quiet("Also show"),
     element("label", {}, status, " Status ", hidden !== undefined && quiet(`(${count(hidden)} hidden)`)),
-    kind === "Secret" && element("label", {}, secrets, " The Secret's values"),
+    hasSecrets && element("label", {}, secrets, " The Secret's values"),
   );
 }
 
@@ -170,7 +172,7 @@ function row(key, { revision, version, hasValue, change }, { earlier, later, sho
  */
 async function compare(place, key, { earlier, later, showsSecrets }, signal) {
   const [before, after] = await Promise.all([earlier, later].map((revision) => valueAt(key, revision, signal)));
-  const sides = await Promise.all([before, after].map(async (found) => (found ? viewsOf(found.value ?? "", found.revision, signal) : [])));
+  const sides = await Promise.all([before, after].map(async (found) => (found ? viewsOf(found.value ?? "", found.revision, signal, key) : [])));
   const values = [before, after].map((found, side) => showPastValue(found, sides[side], showsSecrets));
   if (before?.value === null || after?.value === null) {
     const erased = before?.value === null ? earlier : later;
