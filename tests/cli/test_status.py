@@ -291,6 +291,7 @@ def test_tls_and_authentication_with_and_without_a_quorum(tmp_path):
 
         supervisor.is_dead = True
         last = cluster.leader()
+        stopped = [cluster.board.members[member].spec.name for member in cluster.followers()]
         for member in cluster.followers():
             cluster.stop(member)
         wait_for(lambda: last.status().leader == NOBODY or None)
@@ -302,4 +303,5 @@ def test_tls_and_authentication_with_and_without_a_quorum(tmp_path):
             assert (code, "does not serve" in headline, "quorum" in headline) == (3, True, True)
             assert (cause.startswith("cause: "), step.startswith("next: Bring back")) == (True, True)
             assert ("--user" in text, "which needs a quorum" in text) == (False, True)
+            assert all(name in cause for name in stopped)
             assert "1 of 3" not in text, "no details without a login"

@@ -99,11 +99,11 @@ class Answers:
     """The conditions without their details, which need no login."""
 
 
-def gather(gateways: Gateways, ray: RayPlace | None, login: Login, *, may_log_in: bool = True) -> Answers:
+def gather(gateways: Gateways, place: RayPlace | None, login: Login, *, may_log_in: bool = True) -> Answers:
     """`ray` is None if only the gateways are asked. A password is asked for and sent only if there is a
     quorum, which a login needs."""
     with redirect_stdout(sys.stderr):  # Ray prints there
-        return _Gathering(gateways, ray, login, may_log_in).run()
+        return _Gathering(gateways, place, login, may_log_in).run()
 
 
 def view_at(client: Client, endpoint: str) -> GatewayView:
@@ -139,9 +139,9 @@ class _Requests:
 
 
 class _Gathering:
-    def __init__(self, gateways: Gateways, ray: RayPlace | None, login: Login, may_log_in: bool) -> None:
+    def __init__(self, gateways: Gateways, place: RayPlace | None, login: Login, may_log_in: bool) -> None:
         self._gateways = gateways
-        self._ray = ray
+        self._place = place
         self._login = login
         self._has_password = may_log_in and bool(login.login_user)
         self._tls = Tls(gateways.probing_tls)
@@ -150,12 +150,12 @@ class _Gathering:
         """The gateways that were asked for their view."""
         self._locked: list[str] = []
         """The gateways that want a login."""
-        self._is_ray_asked = ray is None or ray.error is not None
+        self._is_ray_asked = place is None or place.error is not None
         self._joined: Future[float] = Future()
         self._begun = time.monotonic()
-        head = "" if ray is None else ray.head
+        head = "" if place is None else place.head
         self._answers = Answers(gateways.name, head, head and f"no Ray answers at {head}: {NO_ANSWER}")
-        self._answers.ray_error = None if ray is None else ray.error
+        self._answers.ray_error = None if place is None else place.error
 
     def run(self) -> Answers:
         answers = self._answers
@@ -199,7 +199,7 @@ class _Gathering:
         self._answers.head_problem = problem
 
     def _takes_shortcut(self) -> bool:
-        return self._ray is not None and self._ray.address is None and not self._ray.is_name_guessed
+        return self._place is not None and self._place.address is None and not self._place.is_name_guessed
 
     def _join_if_due(self) -> None:
         if self._is_ray_asked or self._answers.head_problem:
@@ -214,10 +214,12 @@ class _Gathering:
     def _ask_supervisor(self) -> ClusterStatus | ClusterError:
         from etcray.cluster import Cluster
 
-        assert self._ray is not None
+        assert self._place is not None
         try:
-            name = listing.only_name(self._ray.address) if self._ray.is_name_guessed else self._answers.name
-            with closing(Cluster.connect(name, self._ray.address)) as cluster:
+            name = (
+                listing.only_name(self._place.address) if self._place.is_name_guessed else self._answers.name
+            )
+            with closing(Cluster.connect(name, self._place.address)) as cluster:
                 self._joined.set_result(time.monotonic())
                 return cluster.status()
         except (ClusterNotFoundError, NodeError, NotReadyError, RayError) as error:
@@ -290,11 +292,11 @@ class _Gathering:
 
     def _whole_report(self, view: GatewayView) -> ClusterStatus | None:
         """The status that Ray would give. Only an operator gets the field `tuning`."""
-        if self._ray is None or not self._takes_shortcut() or "tuning" not in (view.supervised or ()):
+        if self._place is None or not self._takes_shortcut() or "tuning" not in (view.supervised or ()):
             return None
         report = finding.supported(from_json(view.supervised or {}))
         is_outdated = kinds.RAY_HEAD_DOWN.among(report.conditions)
-        return None if is_outdated or self._ray.cluster_id not in (0, report.cluster_id) else report
+        return None if is_outdated or self._place.cluster_id not in (0, report.cluster_id) else report
 
 
 def _problem_of_head(address: str) -> str:

@@ -25,7 +25,7 @@ from etcray.client.core.retry import parse_endpoints
 from etcray.client.core.tls import TlsOptions
 from etcray.client.errors import EtcrayError
 from etcray.errors import ClusterError, ClusterNotFoundError, OptionsError, RayError
-from etcray.health import kinds, supervised, unsupervised
+from etcray.health import kinds, rules, supervised, unsupervised
 from etcray.health.diagnosis import diagnose, explain
 from etcray.launching import finding, survivors
 from etcray.launching.inspection.probing import ENDPOINTS_MAX
@@ -92,11 +92,11 @@ def ask_by_name(
     name, is_guessed = (at.given_name, False) if at.given_name else listing.name_without_ray(at.address)
     record = run_file.read(name)
     cluster_id = record.cluster_id if record is not None and finding.may_run(record) else 0
-    ray = RayPlace(finding.head_of(name, at.address), at.address, is_guessed, ray_error, cluster_id)
+    place = RayPlace(finding.head_of(name, at.address), at.address, is_guessed, ray_error, cluster_id)
     gateways = survivors.recorded(name, login.tls_cert, login.tls_key)
-    answers = sources.gather(gateways, ray, login, may_log_in=may_log_in)
+    answers = sources.gather(gateways, place, login, may_log_in=may_log_in)
     if answers.report is None and not answers.probes:
-        raise _why_silent(answers, ray, is_launched=record is not None and record.launcher_lives)
+        raise _why_silent(answers, place, is_launched=record is not None and record.launcher_lives)
     return answers
 
 
@@ -174,11 +174,11 @@ def _supervised(report: ClusterStatus, content: dict[str, Any], directory: str) 
 # --- if nothing answers -------------------------------------------------------------------------------
 
 
-def _why_silent(answers: Answers, ray: RayPlace, *, is_launched: bool) -> ClusterError:
+def _why_silent(answers: Answers, place: RayPlace, *, is_launched: bool) -> ClusterError:
     if answers.head_problem and (is_launched or finding.may_exist(answers.name)):
         return _silence(answers, _head_down(answers))
     if answers.head_problem:
-        return RayError(answers.head_problem) if ray.address else finding.not_found(answers.name)
+        return RayError(answers.head_problem) if place.address else finding.not_found(answers.name)
     if isinstance(answers.ray_error, ClusterNotFoundError) and finding.has_gateway_here(answers.name):
         return _silence(answers, _forgotten(answers))
     if answers.ray_error is not None:
@@ -221,7 +221,8 @@ def _cluster(answers: Answers) -> str:
 
 
 def _through_gateways(answers: Answers, view: GatewayView | None) -> Answer:
-    told = _best(answers, answers.public) if view is None else view.conditions
+    public = {endpoint: list(map(_with_subject, told)) for endpoint, told in answers.public.items()}
+    told = _best(answers, public) if view is None else view.conditions
     unknown = unsupervised.UNKNOWN if view is not None else _unknown(answers, has_conditions=told is not None)
     if told is None:
         told = [replace(kinds.UNKNOWN.found(f"unknown: {unknown}"), degrades=(kinds.HEALING, kinds.BACKUPS))]
@@ -251,6 +252,14 @@ def _through_gateways(answers: Answers, view: GatewayView | None) -> Answer:
         "warning": "; ".join(filter(None, warnings)),
     }
     return Answer(content, [headline, *found.lines(), *details], conditions)
+
+
+def _with_subject(public: Condition) -> Condition:
+    """A public condition has only its kind's message, which does not say whom it is about."""
+    if public.name == kinds.HOST_DOWN.name:
+        return replace(public, message=rules.host_down(public.host).message)
+    is_named = public.subject and public.name != kinds.UNKNOWN.name
+    return replace(public, message=f"{public.subject}: {public.message}") if is_named else public
 
 
 def _of_ray(answers: Answers, told: Sequence[Condition]) -> Iterator[Condition]:
