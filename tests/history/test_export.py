@@ -275,7 +275,7 @@ def test_it_does_not_mix_histories_and_replaces_nothing_of_the_users(history):
     assert "of another cluster" in history.refusal()
     file.rename(file.with_name("history-000000000001-000000000099.parquet"))
     assert "from before a restore" in history.refusal()
-    (history.directory / STATE).write_text('{"format": 2}')
+    (history.directory / STATE).write_text('{"format": 3}')
     assert "upgrade etcray" in history.refusal()
 
 
