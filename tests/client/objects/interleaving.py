@@ -102,12 +102,16 @@ class World:
         return next((lease for lease in self._leases if lease.is_abandoned), None)
 
     def _is_ready(self, process: Process) -> bool:
-        return self.now >= process.wake_at or (isinstance(process.step, Wait) and bool(self._seen(process)))
+        if self.now >= process.wake_at:
+            return True
+        step = process.step
+        return isinstance(step, Wait) and bool(self._seen(process) or (step.alarm and step.alarm.has_rung))
 
     def _seen(self, process: Process) -> list[WatchEvent]:
         wait = process.step
         for event in self.events[process.events_read :]:
             is_watched = wait.key <= event.key < (wait.range_end or wait.key + b"\0")
+            is_watched = is_watched and (event.is_delete or not wait.deletes_only)
             if event.revision > wait.after_revision and is_watched and wait.is_relevant(event):
                 process.relevant.append(event)
         process.events_read = len(self.events)

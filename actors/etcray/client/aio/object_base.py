@@ -11,7 +11,7 @@ from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.lease import AsyncGrantedLease
 from etcray.client.aio.watch import AsyncWatch
 from etcray.client.core import calls, standby
-from etcray.client.core.steps import Context, Keep, Pause, Steps, Wait
+from etcray.client.core.steps import Alarm, Context, Keep, Pause, Steps, Wait
 from etcray.client.core.watching import WatchEvent
 from etcray.client.errors import CompactedError, UnavailableError, WatchCancelledError
 
@@ -56,23 +56,33 @@ async def _perform(client: AsyncCaller, step: calls.Call[Any] | Pause | Wait | K
 
 async def _wait(client: AsyncCaller, step: Wait) -> list[WatchEvent]:
     deadline, start = time.monotonic() + step.seconds, step.after_revision + 1
+    alarm = step.alarm or Alarm()
     try:
         async with AsyncWatch(
-            client._watches, client.timeout, step.key, step.range_end, start_revision=start
+            client._watches,
+            client.timeout,
+            step.key,
+            step.range_end,
+            start_revision=start,
+            no_put=step.deletes_only,
         ) as watch:
             if step.lease is not None:
                 step.lease.tell_when_lost(watch.cancel)
             try:
+                alarm.listener = watch.cancel
+                if alarm.has_rung:
+                    return []
                 while (left := deadline - time.monotonic()) > 0 and (batch := await watch.next_batch(left)):
                     if events := [event for event in batch.events if step.is_relevant(event)]:
                         return events
             finally:
+                alarm.listener = None
                 if step.lease is not None:
                     step.lease.do_not_tell(watch.cancel)
     except (CompactedError, UnavailableError):
         pass  # the protocol reads again, and that read reports a lasting outage
     except WatchCancelledError:
-        if step.lease is None or not step.lease._is_lost:
+        if not alarm.has_rung and (step.lease is None or not step.lease._is_lost):
             raise
     return []
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
@@ -69,11 +69,25 @@ class Pause:
     seconds: float
 
 
+class Alarm:
+    """Ends a `Wait` early, from any thread. Each side writes its field before it reads the other's, so a ring
+    is never missed."""
+
+    def __init__(self) -> None:
+        self.has_rung = False
+        self.listener: Callable[[], None] | None = None
+
+    def ring(self) -> None:
+        self.has_rung = True
+        if (listener := self.listener) is not None:
+            listener()
+
+
 @dataclass(frozen=True, slots=True)
 class Wait:
     """A step that returns the first relevant events in a key range after a revision. It returns no events
-    after `seconds` or when `lease` is lost, and may do so at any other time. `is_relevant` is called once for
-    each event, in order."""
+    after `seconds`, when `lease` is lost or `alarm` rings, and may do so at any other time. `is_relevant` is
+    called once for each event, in order."""
 
     key: bytes
     range_end: bytes | None
@@ -81,6 +95,8 @@ class Wait:
     seconds: float
     is_relevant: Callable[[WatchEvent], bool] = lambda event: True
     lease: OwnedLease | None = None
+    alarm: Alarm | None = None
+    deletes_only: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +173,8 @@ class Receipts:
         self.swapping: dict[bytes, object] = {}
         """For each limiter's key, the caller that compares and swaps it now."""
         self.spare_leases: dict[int, SpareLease] = {}
+        self.fresh_puts: dict[bytes, tuple[bytes, int, float]] = {}
+        """By a record's key: the name of an item that was just put, the revision, and the time."""
         self.unrevoked: set[int] = set()
         """Leases of failed acquires, which may have a key because the store did not answer."""
 
@@ -181,6 +199,8 @@ class Context:
         self.random = rng
         self.receipts = receipts or Receipts()
         self.numbers = self.receipts.numbers
+        self.lone_calls: dict[Hashable, object] = {}
+        """For each kind of call, the one that has found no other; see `aio.batching`."""
 
     def lacks(self, feature: str) -> bool:
         lacking = self.receipts.lacks_until
@@ -374,14 +394,14 @@ def once(
     context: Context,
     prefix: bytes,
     conditions: Sequence[Condition],
-    then: Sequence[Operation],
+    then: Iterable[Operation],
     otherwise: Sequence[Range] = (),
 ) -> Steps[Applied]:
     """A transaction that takes effect once, however often it has to be sent.
 
     It also writes a receipt: a key that only this client uses, with a growing sequence number and the
     outcome. A copy that finds its number there, or a later one, changes nothing. Receipts expire with a
-    lease, after which a late copy fails because that lease is missing.
+    lease, after which a late copy fails because that lease is missing. `then` is iterated anew for each copy.
     """
     return with_receipt(context, prefix, partial(_commit_once, context, conditions, then, otherwise))
 
@@ -509,7 +529,7 @@ def _receipt_lease(context: Context) -> Steps[int]:
 def _commit_once(
     context: Context,
     conditions: Sequence[Condition],
-    then: Sequence[Operation],
+    then: Iterable[Operation],
     otherwise: Sequence[Range],
     receipt: Receipt,
 ) -> Steps[Applied]:

@@ -8,7 +8,7 @@ import time
 from typing import Any, TypeVar
 
 from etcray.client.core import calls, standby
-from etcray.client.core.steps import Context, Keep, Pause, Steps, Wait
+from etcray.client.core.steps import Alarm, Context, Keep, Pause, Steps, Wait
 from etcray.client.core.watching import WatchEvent
 from etcray.client.errors import CompactedError, UnavailableError, WatchCancelledError
 from etcray.client.generated.caller import Caller
@@ -56,21 +56,33 @@ def _perform(client: Caller, step: calls.Call[Any] | Pause | Wait | Keep) -> Any
 
 def _wait(client: Caller, step: Wait) -> list[WatchEvent]:
     deadline, start = time.monotonic() + step.seconds, step.after_revision + 1
+    alarm = step.alarm or Alarm()
     try:
-        with Watch(client._watches, client.timeout, step.key, step.range_end, start_revision=start) as watch:
+        with Watch(
+            client._watches,
+            client.timeout,
+            step.key,
+            step.range_end,
+            start_revision=start,
+            no_put=step.deletes_only,
+        ) as watch:
             if step.lease is not None:
                 step.lease.tell_when_lost(watch.cancel)
             try:
+                alarm.listener = watch.cancel
+                if alarm.has_rung:
+                    return []
                 while (left := deadline - time.monotonic()) > 0 and (batch := watch.next_batch(left)):
                     if events := [event for event in batch.events if step.is_relevant(event)]:
                         return events
             finally:
+                alarm.listener = None
                 if step.lease is not None:
                     step.lease.do_not_tell(watch.cancel)
     except (CompactedError, UnavailableError):
         pass  # the protocol reads again, and that read reports a lasting outage
     except WatchCancelledError:
-        if step.lease is None or not step.lease._is_lost:
+        if not alarm.has_rung and (step.lease is None or not step.lease._is_lost):
             raise
     return []
 
