@@ -27,6 +27,7 @@ class Process:
     protocol: Any
     step: Any
     wake_at: float = 0.0
+    began: float = 0.0
     leases: list[OwnedLease] = field(default_factory=list)
     events_read: int = 0
     relevant: list[WatchEvent] = field(default_factory=list)
@@ -102,10 +103,11 @@ class World:
         return next((lease for lease in self._leases if lease.is_abandoned), None)
 
     def _is_ready(self, process: Process) -> bool:
-        if self.now >= process.wake_at:
-            return True
-        step = process.step
-        return isinstance(step, Wait) and bool(self._seen(process) or (step.alarm and step.alarm.has_rung))
+        if isinstance(wait := process.step, Wait):
+            if self._seen(process) or (wait.alarm and wait.alarm.has_rung):
+                return True
+            process.wake_at = min(process.began + wait.seconds, self.now + wait.seconds_left())
+        return self.now >= process.wake_at
 
     def _seen(self, process: Process) -> list[WatchEvent]:
         wait = process.step
@@ -127,7 +129,7 @@ class World:
                 process.step = process.protocol.send(result)
         except StopIteration:
             self.processes.remove(process)
-        process.events_read, process.relevant = 0, []
+        process.events_read, process.relevant, process.began = 0, [], self.now
         process.wake_at = self.now + getattr(process.step, "seconds", 0.0)
 
     def _perform(self, process: Process) -> Any:

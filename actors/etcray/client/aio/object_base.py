@@ -57,6 +57,10 @@ async def _perform(client: AsyncCaller, step: calls.Call[Any] | Pause | Wait | K
 async def _wait(client: AsyncCaller, step: Wait) -> list[WatchEvent]:
     deadline, start = time.monotonic() + step.seconds, step.after_revision + 1
     alarm = step.alarm or Alarm()
+
+    def seconds_left() -> float:
+        return min(deadline - time.monotonic(), step.seconds_left())
+
     try:
         async with AsyncWatch(
             client._watches,
@@ -72,7 +76,7 @@ async def _wait(client: AsyncCaller, step: Wait) -> list[WatchEvent]:
                 alarm.listener = watch.cancel
                 if alarm.has_rung:
                     return []
-                while (left := deadline - time.monotonic()) > 0 and (batch := await watch.next_batch(left)):
+                while (left := seconds_left()) > 0 and (batch := await watch.next_batch(left)):
                     if events := [event for event in batch.events if step.is_relevant(event)]:
                         return events
             finally:

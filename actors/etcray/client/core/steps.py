@@ -87,7 +87,7 @@ class Alarm:
 class Wait:
     """A step that returns the first relevant events in a key range after a revision. It returns no events
     after `seconds`, when `lease` is lost or `alarm` rings, and may do so at any other time. `is_relevant` is
-    called once for each event, in order."""
+    called once for each event, in order. `seconds_left` is asked between batches, and can end it sooner."""
 
     key: bytes
     range_end: bytes | None
@@ -97,6 +97,7 @@ class Wait:
     lease: OwnedLease | None = None
     alarm: Alarm | None = None
     deletes_only: bool = False
+    seconds_left: Callable[[], float] = lambda: float("inf")
 
 
 @dataclass(frozen=True, slots=True)
