@@ -27,7 +27,6 @@ class Process:
     protocol: Any
     step: Any
     wake_at: float = 0.0
-    began: float = 0.0
     leases: list[OwnedLease] = field(default_factory=list)
     events_read: int = 0
     relevant: list[WatchEvent] = field(default_factory=list)
@@ -96,18 +95,21 @@ class World:
                 self._advance(self.random.choice(ready))
                 each_step()
             else:
-                self.now = min(process.wake_at for process in self.processes)
+                self.now = min(map(self._wake_at, self.processes))
         raise AssertionError(f"not finished after {STEPS_MAX} steps")
 
     def _abandoned(self) -> OwnedLease | None:
         return next((lease for lease in self._leases if lease.is_abandoned), None)
 
     def _is_ready(self, process: Process) -> bool:
-        if isinstance(wait := process.step, Wait):
-            if self._seen(process) or (wait.alarm and wait.alarm.has_rung):
-                return True
-            process.wake_at = min(process.began + wait.seconds, self.now + wait.seconds_left())
-        return self.now >= process.wake_at
+        step = process.step
+        is_woken = isinstance(step, Wait) and (self._seen(process) or (step.alarm and step.alarm.has_rung))
+        return bool(is_woken) or self.now >= self._wake_at(process)
+
+    def _wake_at(self, process: Process) -> float:
+        if isinstance(process.step, Wait):
+            return min(process.wake_at, self.now + process.step.seconds_left())
+        return process.wake_at
 
     def _seen(self, process: Process) -> list[WatchEvent]:
         wait = process.step
@@ -129,7 +131,7 @@ class World:
                 process.step = process.protocol.send(result)
         except StopIteration:
             self.processes.remove(process)
-        process.events_read, process.relevant, process.began = 0, [], self.now
+        process.events_read, process.relevant = 0, []
         process.wake_at = self.now + getattr(process.step, "seconds", 0.0)
 
     def _perform(self, process: Process) -> Any:
