@@ -20,8 +20,9 @@ from typing import Concatenate, Final, ParamSpec, Self, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 from etcray.client.aio.loops import PerLoop, Tasks, call_in, running_loop
+from etcray.client.aio.waiters import Waiters
 from etcray.client.core import forks, lanes, sharing
-from etcray.client.core.http2 import Call, Http2, Metadata, no_listener
+from etcray.client.core.http2 import Call, Http2, Metadata
 from etcray.client.core.lanes import Lane
 from etcray.client.core.sockets import (
     NO_GREETING,
@@ -82,6 +83,8 @@ class Connection:
         self._is_flush_scheduled = self._awaits_room = False
         self._keepalive_timer: asyncio.TimerHandle | None = None
         """The timer of the keepalive check. It runs while a call or a ping is under way."""
+        self._waiters: Waiters | None = None
+        """None while it is in no loop."""
         self._close_socket = close_with(self, connected)
 
     def __del__(self) -> None:
@@ -92,6 +95,7 @@ class Connection:
     def enter_loop(self, opened: set[Connection]) -> None:
         """Reads pending input first, to notice a connection that the server has closed."""
         self._loop, self._opened = asyncio.get_running_loop(), opened
+        self._waiters = Waiters(self._loop, self._time_out)
         opened.add(self)
         self._loop.add_reader(self._socket.fileno(), self._read)
         self._read()
@@ -145,28 +149,30 @@ class Connection:
 
     async def answer(self, call: Call, until: float) -> bytes:
         """Wait for the response of a unary call. Raises `CallError`."""
-        await self._wait(call, until, lambda: call.is_over)
-        if call.failure is None and call.messages:
-            return self._http2.take(call)
-        raise call.failure or CallError(Code.INTERNAL, "the response has no message", Reach.UNKNOWN)
+        while not call.is_over:
+            await self._wait(call, until)
+        call.check()
+        if not call.messages:
+            raise CallError(Code.INTERNAL, "the response has no message", Reach.UNKNOWN)
+        return call.messages.popleft()
 
     async def next_message(self, call: Call, until: float) -> bytes | None:
         """Wait for the next response message; None at the end of the stream. Raises `CallError`."""
-        await self._wait(call, until, lambda: bool(call.messages) or call.is_over)
+        while not call.messages and not call.is_over:
+            await self._wait(call, until)
         if call.messages:
             message = self._http2.take(call)
             self._flush_soon()
             return message
-        if call.failure is not None:
-            raise call.failure
+        call.check()
         return None
 
     @_discards_if_interrupted
-    def cancel(self, call: Call) -> None:
+    def cancel(self, call: Call, code: Code = Code.CANCELED, reason: str = "the call was cancelled") -> None:
         """Cancel the call, and wake the task that waits for it."""
         if call.is_over:
             return
-        self._http2.cancel(call)
+        self._http2.cancel(call, code, reason)
         self._flush_soon()
         if self._keepalive_timer is not None:  # a ping may be due earlier now
             self._keepalive_timer.cancel()
@@ -186,24 +192,22 @@ class Connection:
         """Close the socket, and fail all calls."""
         self._lose("the client was closed")
 
-    async def _wait(self, call: Call, until: float, is_enough: Callable[[], bool]) -> None:
-        """Wait until `is_enough()`. A timeout, or the cancellation of the task, cancels the call."""
-        changed = asyncio.Event()
-        call.changed = changed.set
+    async def _wait(self, call: Call, until: float) -> None:
+        """Wait for a message or the end. A timeout, or the cancellation of the task, cancels the call."""
+        waiters = self._waiters
+        if waiters is None:  # an interrupt has kept the call from ending with the others
+            self._http2.abandon(call)
+            return
         try:
-            async with asyncio.timeout(None if until == math.inf else until - time.monotonic()):
-                while not is_enough():
-                    changed.clear()
-                    await changed.wait()
-        except TimeoutError:
-            failure = CallError(Code.DEADLINE_EXCEEDED, "timed out waiting for a response", call.reach)
-            self.cancel(call)
-            raise failure from None
+            await waiters.add(call, until)
         except BaseException:
             self.cancel(call)
             raise
         finally:
-            call.changed = no_listener
+            waiters.remove(call)
+
+    def _time_out(self, call: Call) -> None:
+        self.cancel(call, Code.DEADLINE_EXCEEDED, "timed out waiting for a response")
 
     # --- the socket -------------------------------------------------------------------------------
 
@@ -280,6 +284,9 @@ class Connection:
         self._close_socket()
 
     def _detach(self) -> None:
+        if self._waiters is not None:
+            self._waiters.close()
+            self._waiters = None
         if self._keepalive_timer is not None:
             self._keepalive_timer.cancel()
             self._keepalive_timer = None
@@ -383,20 +390,22 @@ async def _shake_hands(secure: ssl.SSLSocket) -> None:
             loop.remove_writer(secure.fileno())
 
 
+Attempt = asyncio.Task[Connection | CallError]
+"""The task that opens a connection."""
+
+
 class _LoopConnections:
     """The connections of one pool in one event loop."""
 
     def __init__(self, tls: Tls, spare: dict[tuple[str, Lane], Connection]) -> None:
         self._tls, self._spare = tls, spare
-        self._newest: dict[tuple[str, Lane], asyncio.Task[Connection | CallError]] = {}
+        self._newest: dict[tuple[str, Lane], Attempt] = {}
         """The latest connection attempt for each endpoint and lane. Concurrent callers wait for it."""
         self._opened: set[Connection] = set()
         """Also those that still wait for the preface, or finish their calls after a GOAWAY."""
         self.login_lock = asyncio.Lock()
 
-    def attempt(
-        self, endpoint: str, lane: Lane, is_new_client: bool, must_be_fresh: bool
-    ) -> asyncio.Task[Connection | CallError]:
+    def attempt(self, endpoint: str, lane: Lane, is_new_client: bool, must_be_fresh: bool) -> Attempt:
         newest = self._newest.get((endpoint, lane))
         if newest is None or (newest.done() and not _is_usable(newest, is_new_client, must_be_fresh)):
             newest = asyncio.create_task(self._open(endpoint, lane), name="etcray-connect")
@@ -459,7 +468,8 @@ class AsyncChannels:
         self.lane_of: Callable[[str, int], Lane] = lanes.of_request
         self._used: WeakKeyDictionary[asyncio.AbstractEventLoop, set[tuple[str, Lane]]] = WeakKeyDictionary()
         """The endpoints and lanes that this client has used in each loop."""
-        self._calls: WeakKeyDictionary[Call, Connection] = WeakKeyDictionary()
+        self._calls: dict[Call, Connection] = {}
+        self._streams: WeakKeyDictionary[Call, Connection] = WeakKeyDictionary()
         self.on_new_loop: Callable[[], None] | None = None
         """Called in each event loop before this client's first call."""
 
@@ -473,10 +483,16 @@ class AsyncChannels:
         """Raises `CallError`."""
         until = time.monotonic() + seconds
         call = Call(path, metadata)
-        lane = self.lane_of(path, len(request))
-        connection = self._calls[call] = await self._connection(endpoint, lane, until)
-        connection.begin(call, request)
-        return await connection.answer(call, until)
+        attempt = self._attempt(endpoint, self.lane_of(path, len(request)))
+        connection = attempt.result() if attempt.done() else None
+        if not isinstance(connection, Connection):
+            connection = await _await_attempt(attempt, endpoint, until)
+        try:
+            self._calls[call] = connection
+            connection.begin(call, request)
+            return await connection.answer(call, until)
+        finally:
+            self._calls.pop(call, None)
 
     async def stream(
         self, endpoint: str, path: str, metadata: Metadata = (), seconds: float = math.inf
@@ -485,10 +501,10 @@ class AsyncChannels:
         now = time.monotonic()
         call = Call(path, metadata)
         call.is_endless = seconds == math.inf
-        lane = self.lane_of(path, 0)
-        connection = await self._connection(endpoint, lane, now + min(seconds, STREAM_CONNECT_SECONDS_MAX))
+        attempt = self._attempt(endpoint, self.lane_of(path, 0))
+        connection = await _await_attempt(attempt, endpoint, now + min(seconds, STREAM_CONNECT_SECONDS_MAX))
         connection.begin(call)
-        self._calls[call] = connection
+        self._streams[call] = connection
         return Stream(connection, call, now + seconds)
 
     async def token(self, _endpoint: str, _seconds: float) -> Metadata:
@@ -501,34 +517,40 @@ class AsyncChannels:
 
     async def close(self) -> None:
         self._used = WeakKeyDictionary()
-        for reference in self._calls.keyrefs():  # a copy, because other threads may begin calls
-            if (call := reference()) is not None:
-                self._calls[call].abandon(call)
+        for call, connection in self._calls.copy().items():  # a copy, because other threads may begin calls
+            connection.abandon(call)
+        for reference in self._streams.keyrefs():
+            if (stream := reference()) is not None:
+                self._streams[stream].abandon(stream)
         await self.pool.leave(self)
 
-    async def _connection(self, endpoint: str, lane: Lane, until: float) -> Connection:
-        used = self._used.setdefault(asyncio.get_running_loop(), set())
+    def _attempt(self, endpoint: str, lane: Lane) -> Attempt:
+        loop, key = asyncio.get_running_loop(), (endpoint, lane)
+        used = self._used.get(loop)
+        if used is None:
+            used = self._used[loop] = set()
         if not used:
             self.pool.join(self)
             if self.on_new_loop is not None:
                 self.on_new_loop()
-        is_new_client, must_be_fresh = (endpoint, lane) not in used, lanes.must_be_fresh(lane, len(used))
-        newest = self.pool.loops.current().attempt(endpoint, lane, is_new_client, must_be_fresh)
-        used.add((endpoint, lane))
-        try:
-            async with asyncio.timeout(until - time.monotonic()):
-                found = await asyncio.shield(newest)
-        except TimeoutError:
-            found = CallError(
-                Code.DEADLINE_EXCEEDED, f"timed out connecting to {endpoint}", Reach.NOT_RECEIVED
-            )
-        if isinstance(found, CallError):
-            raise CallError(*found.args)
-        return found
+        must_be_fresh = lanes.must_be_fresh(lane, len(used))
+        attempt = self.pool.loops.current().attempt(endpoint, lane, key not in used, must_be_fresh)
+        used.add(key)
+        return attempt
 
 
-def _is_usable(
-    attempt: asyncio.Task[Connection | CallError], is_new_client: bool, must_be_fresh: bool
-) -> bool:
+async def _await_attempt(attempt: Attempt, endpoint: str, until: float) -> Connection:
+    """The attempt goes on for other callers if this one gives up. Raises `CallError`."""
+    try:
+        async with asyncio.timeout(until - time.monotonic()):
+            found = await asyncio.shield(attempt)
+    except TimeoutError:
+        found = CallError(Code.DEADLINE_EXCEEDED, f"timed out connecting to {endpoint}", Reach.NOT_RECEIVED)
+    if isinstance(found, CallError):
+        raise CallError(*found.args)
+    return found
+
+
+def _is_usable(attempt: Attempt, is_new_client: bool, must_be_fresh: bool) -> bool:
     found = None if attempt.cancelled() or attempt.exception() else attempt.result()
     return isinstance(found, Connection) and found.is_usable(is_new_client, must_be_fresh)

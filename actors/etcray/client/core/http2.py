@@ -107,6 +107,12 @@ class Call:
         """How far the call got, if it ends now without a status from the server."""
         return Reach.UNKNOWN if self.number and not self.unsent else Reach.NOT_RECEIVED
 
+    def check(self) -> None:
+        """Raises a copy of the failure, if any. The original would form a cycle with its traceback."""
+        failure = self.failure
+        if failure is not None:
+            raise CallError(*failure.args)
+
 
 class Http2:
     """One connection. Bytes to send accumulate in `out`."""

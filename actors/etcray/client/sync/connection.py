@@ -127,7 +127,7 @@ class Connection:
     def answer(self, call: Call, until: float) -> bytes:
         """Wait for the response of a unary call. Raises `CallError`."""
         self._wait(call, until, lambda: call.is_over)
-        _check(call)
+        call.check()
         if not call.messages:
             raise CallError(Code.INTERNAL, "the response has no message", Reach.UNKNOWN)
         return call.messages.popleft()
@@ -138,7 +138,7 @@ class Connection:
             self._wait(call, until, lambda: bool(call.messages))
         if call.messages:
             return self._locked(partial(self._http2.take, call))
-        _check(call)
+        call.check()
         return None
 
     def send(self, call: Call, request: bytes, *, is_last: bool) -> None:
@@ -293,9 +293,3 @@ class Connection:
         self._loss = self._loss or reason
         self._http2.lose(self._loss)
         self._wake()
-
-
-def _check(call: Call) -> None:
-    """Raises a copy of the call's failure. The original would form a reference cycle with its traceback."""
-    if call.failure is not None:
-        raise CallError(*call.failure.args)
