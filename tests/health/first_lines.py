@@ -126,13 +126,13 @@ SENTENCES: dict[str, Action] = {
     r"Read `etcray logs (\S+)`": lambda op, named, _: op.read_logs(*named),
     r"Check both processes, and the network between them": lambda op, _, hosts: op.repair_network(hosts),
 }
-REMARKS = (r"Leave the other machines running",)
+REMARKS = ("Leave the other machines running", "Until then nothing is restarted or replaced")
 """The sentences that ask for no action."""
 
 
 def follow(lines: FirstLines, operator: Operator) -> None:
     for sentence in filter(None, re.split(r"\.(?: |$)", lines.step)):
-        if any(re.fullmatch(remark, sentence) for remark in REMARKS):
+        if sentence in REMARKS:
             continue
         fitting = [(match, one) for text, one in SENTENCES.items() if (match := re.fullmatch(text, sentence))]
         assert fitting, f"the operator does not understand {sentence!r} in {lines}"

@@ -34,6 +34,7 @@ def statuses(tmp_path_factory):
         leader = cluster.leader()
         members = sorted(cluster.board.members.values(), key=lambda one: one is not leader)
         wait_for(lambda: all(one.status().leader and one.status().members for one in members) or None)
+        wait_for(lambda: [bool(one.match_index) for one in leader.status().peers] == [True, True])
         return [one.status() for one in members]
 
 
@@ -51,6 +52,16 @@ def test_a_host_that_the_leader_hears_is_not_down(statuses):
     view = view_of("test", 1, statuses[:2], None, {statuses[2].member: "10.0.0.3"})
     assert not kinds.HOST_DOWN.among(view.conditions)
     assert view.broken_links
+
+
+def test_a_host_that_has_never_answered_a_new_leader_is_down(statuses):
+    leader, follower, silent = statuses
+    peers = [replace(one, match_index=0) if one.member == silent.member else one for one in leader.peers]
+    view = view_of("test", 1, [replace(leader, peers=peers), follower], None, {silent.member: "10.0.0.3"})
+    assert ([one.host for one in kinds.HOST_DOWN.among(view.conditions)], view.broken_links) == (
+        ["10.0.0.3"],
+        (),
+    )
 
 
 @pytest.mark.parametrize("has_schedule", [None, True, False])

@@ -40,7 +40,8 @@ _IF_DISKS_ARE_LOST: Final = (
     'Only if the disks are lost for good, see "Loss of quorum" in failures.md, which uses `etcray recover`'
 )
 _WITHOUT_HEAD: Final = (
-    "Bring back {hosts}, and Ray's head if that is another machine. Leave the other machines running"
+    "Bring back {hosts}, and Ray's head if that is another machine. Until then nothing is restarted or "
+    "replaced. Leave the other machines running"
 )
 _AND_HEAD: Final = f"and Ray's head, without which no member starts. {_IF_CUT_OFF}. {_IF_DISKS_ARE_LOST}"
 _HOSTS_AND_HEAD: Final = f"Bring back {{hosts}}, {_AND_HEAD}"

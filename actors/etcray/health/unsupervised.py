@@ -45,7 +45,9 @@ def view_of(
     leader = max(led, key=lambda one: one.term).leader if led else NOBODY
     heard = set(statuses)
     if leader in statuses:
-        heard |= {peer.member for peer in statuses[leader].peers if peer.heard_seconds_ago < SILENT_SECONDS}
+        # A new leader counts its peers as just heard, but has a match index only for those that answered.
+        peers = [peer for peer in statuses[leader].peers if peer.match_index]
+        heard |= {peer.member for peer in peers if peer.heard_seconds_ago < SILENT_SECONDS}
     if leader == NOBODY or leader in statuses:
         found += rules.of_quorum(len(heard.intersection(voters)), len(voters), has_leader=leader != NOBODY)
     found += _broken_links(statuses, heard, leader, names)
