@@ -26,6 +26,7 @@ change takes effect for all clients at one log index.
 
 Common commands have fast paths: plain puts reach the store a batch at a time (`Store.put_plain`), and `plain`
 and `plain_apply` run most transactions without protobuf objects. The general path gives the same results.
+Both ask `lease_compares` before they look at each key of a range.
 
 `read` serves from the same state without a log entry; ReadIndex has already established that it is fresh.
 Responses are bytes without the response header, which is prepended later.

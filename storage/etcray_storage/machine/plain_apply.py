@@ -8,6 +8,7 @@ from mypy_extensions import i64
 
 from etcray_storage.machine import plain
 from etcray_storage.machine.budget import Budget
+from etcray_storage.machine.lease_compares import verdict_on_leases
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.plain import PlainCompare, PlainOperation, PlainTxn
 from etcray_storage.machine.txn import COMPARED_BYTES
@@ -91,6 +92,12 @@ def _holds_for_all(store: Store, compare: PlainCompare) -> bool:
     """A range without keys is compared like a missing key."""
     if not compare.range_end:
         return _holds(store, store.index.pair(compare.key), compare)
+    if compare.target == plain.LEASE:
+        verdict = verdict_on_leases(
+            store.index, compare.key, compare.range_end, compare.result, compare.expected
+        )
+        if verdict is not None:
+            return verdict
     found = store.index.pairs(compare.key, compare.range_end)
     if not found:
         return _holds(store, b"", compare)

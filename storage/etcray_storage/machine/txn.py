@@ -21,6 +21,7 @@ from etcray_storage import errors
 from etcray_storage.errors import error_by_number
 from etcray_storage.machine.budget import Budget
 from etcray_storage.machine.key_set import KeySet
+from etcray_storage.machine.lease_compares import verdict_on_leases
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.operations import check_put_applies, execute_delete_range, execute_put
 from etcray_storage.machine.overlaps import Condition, violated
@@ -165,6 +166,12 @@ def _holds(store: Store, compare: Compare, known: _Verdicts) -> bool:
     compare fails."""
     if known and (verdict := known.get(_taken_apart(compare))) is not None:
         return verdict
+    if compare.range_end and compare.target == Compare.LEASE:
+        verdict = verdict_on_leases(
+            store.index, compare.key, compare.range_end, compare.result, compare.lease
+        )
+        if verdict is not None:
+            return verdict
     if compare.range_end:
         records = store.index.records(compare.key, compare.range_end)
     else:

@@ -19,6 +19,7 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
+from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.commands import Batch, CommandKind
 from tests.storage.machine.test_txn import ALL, delete, get, nested, put
 from tests.storage.machine_driver import SESSION, MachineDriver
@@ -131,6 +132,20 @@ def transaction_steps(operation: Callable[[int], RequestOp], size: int) -> int:
 def test_a_transaction(operation: Callable[[int], RequestOp]) -> None:
     small, large = (transaction_steps(operation, size) for size in (SMALL, 10 * SMALL))
     assert large < GROWTH_MAX * small
+
+
+@pytest.mark.parametrize("then", [get(key(0)), put(key(0), b"", ignore_value=True)], ids=["plain", "general"])
+@pytest.mark.parametrize(("result", "lease"), [(Compare.GREATER, deadlines.at(1)), (Compare.LESS, 1)])
+def test_the_length_of_a_dictionary_needs_no_look_at_each_key(
+    then: RequestOp, result: Any, lease: int
+) -> None:
+    def steps(size: int) -> int:
+        driver = MachineDriver()
+        driver.txn(grouped([put(key(number), lease=deadlines.at(2**43 + number)) for number in range(size)]))
+        compare = Compare(key=b"k", range_end=ALL, target=Compare.LEASE, result=result, lease=lease)
+        return steps_of(lambda: driver.txn(TxnRequest(compare=[compare], success=[then])))
+
+    assert steps(10 * SMALL) < steps(SMALL) + SMALL
 
 
 @pytest.mark.parametrize(

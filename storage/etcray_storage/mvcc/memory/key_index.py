@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from heapq import merge, nsmallest
-from itertools import islice
+from itertools import chain, islice
 from typing import Final, final
 
 from librt.vecs import append, vec
@@ -106,6 +106,7 @@ class KeyIndex:
         """The living keys of each lease that has any: exactly those whose pair names it."""
         self._deadlines: SortedList = SortedList()
         """Those of these leases that are deadlines."""
+        self._other_leases: set[int] = set()
         self._changed_mains = vec[i64]()
         self._changed: list[bytes | KeyRecord] = []
         """Parallel to `_changed_mains`: the key that was created, or the record that changed, at each
@@ -187,6 +188,27 @@ class KeyIndex:
         """The deadlines that have keys, and have passed at this time, in order."""
         found: Iterator[int] = self._deadlines.irange(maximum=deadlines.at(time_ms))
         return found
+
+    def has_lease_outside(self, key: bytes, range_end: bytes, lowest: int, highest: int) -> bool | None:
+        """Whether a key of the range has a lease below `lowest` or above `highest`. It looks at the keys of
+        such leases, and returns None if a look at the range's own keys is cheaper."""
+        visits_left = self.count(key, range_end) - len(self._other_leases)
+        if visits_left <= 0:
+            return None
+        early = self._deadlines.irange(maximum=lowest - 1)
+        late = self._deadlines.irange(minimum=highest + 1)
+        for lease in chain(self._other_leases, early, late):
+            if lowest <= lease <= highest:
+                continue
+            for name in self._attached[lease]:
+                if name >= key and (name < range_end or range_end == UNBOUNDED):
+                    return True
+                visits_left -= 1
+                if visits_left == 0:
+                    return None
+                if visits_left % EVERY == 0:
+                    yield_gil()
+        return False
 
     def leases(self) -> list[int]:
         """The leases that have keys, in order."""
@@ -448,6 +470,8 @@ class KeyIndex:
         self._attached[lease] = {key}
         if lease < 0 and deadlines.is_deadline(lease):
             self._deadlines.add(lease)
+        else:
+            self._other_leases.add(lease)
 
     def _detach(self, key: bytes, lease: int) -> None:
         keys = self._attached[lease]
@@ -456,6 +480,8 @@ class KeyIndex:
             del self._attached[lease]
             if lease < 0 and deadlines.is_deadline(lease):
                 self._deadlines.remove(lease)
+            else:
+                self._other_leases.remove(lease)
 
     def _supersede(self, record: KeyRecord, previous: bytes, main: i64) -> None:
         before = pairs.mod_revision(previous)
