@@ -6,9 +6,11 @@ import os
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Generic, Self, SupportsIndex, TypeVar
 
 from etcray.client import many
+from etcray.client.aio import batching
 from etcray.client.aio.cached_view import AsyncCachedView
 from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.object_base import AsyncHandle
@@ -18,6 +20,7 @@ from etcray.client.core import expiry, steps
 from etcray.client.core.caching import CacheOptions, WhenStale
 from etcray.client.core.requests import Delete, Operation, Put
 from etcray.client.objects import codecs, counters, updates
+from etcray.client.objects.batches import Part
 from etcray.client.objects.codecs import Codec
 from etcray.client.objects.handles import MISSING, AsyncOperators
 from etcray.client.objects.updates import DictChange
@@ -50,7 +53,9 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         return full
 
     async def _pair(self, key: str) -> KeyValue | None:
-        return await self._run(expiry.get(self._context, self._key(key)))
+        context, full = self._context, self._key(key)
+        together, alone = partial(updates.get_parts, context), partial(expiry.get, context, full)
+        return await batching.share(self._client, ("get", self._prefix), together, Part(full), alone)
 
     async def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
         return await self._run(updates.snapshot(self._context, self._prefix, keys_only=keys_only))
@@ -71,7 +76,11 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
 
     async def set(self, key: str, value: V, ttl: Seconds | None = None) -> None:
         """With `ttl`, the entry expires after so many seconds; without, it loses any TTL that it had."""
-        await self._run(steps.once(self._context, self._prefix, [], [self.prepare_set(key, value, ttl)]))
+        context, prefix, put = self._context, self._prefix, self.prepare_set(key, value, ttl)
+        part = Part(put, put.message.ByteSize(), key=key.encode())
+        together = partial(updates.set_parts, context, prefix)
+        alone = partial(steps.once, context, prefix, [], [put])
+        await batching.share(self._client, ("set", prefix), together, part, alone)
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """The entries of any number of keys, at one revision. Missing keys are left out."""

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import SupportsIndex
 
+from etcray.client.aio import batching
 from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.object_base import AsyncHandle
 from etcray.client.core import steps
 from etcray.client.objects import rate_limits
+from etcray.client.objects.batches import Part
 from etcray.client.objects.rate_limits import Admission, Limit
 from etcray.support.durations import Seconds, to_seconds
 
@@ -30,7 +33,11 @@ class AsyncLimiter(AsyncHandle):
 
     async def try_acquire(self, key: str = "", *, cost: SupportsIndex = 1) -> Admission:
         """Ask without waiting. A refused call uses no units, and learns when to retry."""
-        return await self._run(rate_limits.try_acquire(self._context, self._limit, key, cost))
+        context, limit = self._context, self._limit
+        part, name = Part(limit.units_of(cost)), (limit.key_of(key), limit.rate, limit.period_ms)
+        together = partial(rate_limits.admit_parts, context, limit, key)
+        alone = partial(rate_limits.try_acquire, context, limit, key, part.work)
+        return await batching.share(self._client, name, together, part, alone)
 
     async def reset(self, key: str = "") -> None:
         """Forget the calls of one key. Other processes may go on refusing it for a second."""

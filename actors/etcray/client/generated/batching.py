@@ -1,9 +1,12 @@
 # Made from aio/batching.py by .build/blocking_client.py: edit that, and run this.
-"""Lets the concurrent calls of a queue share requests.
+"""Lets the concurrent calls of one client share requests.
 
 A caller that finds no other sends its own request at once. The others join a line, and a runner in the
-background sends what has gathered there, one batch at a time. No caller ever carries the work of another, so
-its interruption affects nobody else.
+background sends what has gathered there. A request has only calls that began before it was built, so each
+stays linearizable. No caller ever carries the work of another, so its interruption affects nobody else.
+
+The runner waits for one batch at a time, and sends any further full ones beside it. Once a request of a batch
+has failed, nobody waits for that batch: each caller in the line retries for itself, with its own deadline.
 
 Threads need no lock: a line is a deque, and whoever takes a `_Waiter` first, the runner or the caller that
 gives up, decides about it.
@@ -13,16 +16,19 @@ from __future__ import annotations
 
 from _thread import allocate_lock
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import suppress
 from copy import copy
+from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
-from etcray.client.core.steps import BATCH_ITEMS_MAX, Context, Steps
+from etcray.client.core.lanes import LARGE_BYTES
+from etcray.client.core.steps import BATCH_ITEMS_MAX, Steps
 from etcray.client.errors import EtcrayError, NotAnsweredError, UnavailableError
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.object_base import run
-from etcray.client.objects.queue_batches import Batch, Write
+from etcray.client.objects import queue_batches
+from etcray.client.objects.batches import ALONE, Batch, Commit, Part, supervised
 from etcray.client.objects.queue_consumer import Consumer, Demand
 from etcray.client.objects.queue_items import Layout
 from etcray.client.sync.background import Runner, Signal, scope, spawn
@@ -32,10 +38,10 @@ T = TypeVar("T")
 
 BUSY_CALLERS: Final = 4
 GATHER_SECONDS: Final = 0.002
-"""After a batch of so many callers, the runner lets the next one gather for this long. They tend to come back
-one by one, and the first would otherwise get a request of its own."""
-
-Commit = Callable[[Context, Layout, Sequence[Write]], Steps[bool]]
+"""After it has handed messages to so many callers, the runner lets the next ones gather for this long. They
+come back one by one, and the first would otherwise get a request of its own."""
+RESUME_SECONDS_MAX: Final = 0.002
+"""The runner waits at most this long for the callers of a batch to wake up."""
 
 
 class _Waiter(Generic[T]):
@@ -43,8 +49,9 @@ class _Waiter(Generic[T]):
         self.signal = Signal()
         self.is_overdue = False
         self.outcome: T | None = None
-        """None tells the caller to send its own request."""
         self.error: BaseException | None = None
+        self.resumed: Signal | None = None
+        """The caller sets this signal when it runs again."""
         self._taken = allocate_lock()
 
     def take(self) -> bool:
@@ -56,72 +63,125 @@ class _Waiter(Generic[T]):
         self.signal.set()
 
 
-def _gather(line: _Writes | _Gets, served: int) -> None:
-    if served >= BUSY_CALLERS:
-        line.is_gathering = True
-        try:
-            Signal().wait(GATHER_SECONDS)
-        finally:
-            line.is_gathering = False
+def share(
+    client: Caller, name: Hashable, commit: Commit, part: Part[Any], alone: Callable[[], Steps[T]]
+) -> T:
+    """The part's outcome in a batch, or else the result of `alone`. Calls with one `name` may share."""
+    if part.size >= LARGE_BYTES:
+        return run(client, alone())
+    key, lone_calls = (scope(), name), client._objects.lone_calls
+    line: _Line | None = client._batchers.get(key)
+    try:
+        if (line is not None and line.is_busy) or lone_calls.setdefault(key, part) is not part:
+            line = line or client._batchers.setdefault(key, _Line(client, commit))
+            outcome: T = line.join(part)
+            if outcome is not ALONE:
+                return outcome
+        return run(client, alone())
+    finally:
+        if lone_calls.get(key) is part:
+            del lone_calls[key]
 
 
 def write(
-    client: Caller, layout: Layout, commit: Commit, one: Write, alone: Callable[[], Steps[T]]
+    client: Caller,
+    layout: Layout,
+    commit: queue_batches.Commit,
+    one: queue_batches.Write,
+    alone: Callable[[], Steps[T]],
 ) -> T | bool:
-    """Returns True if the write was committed in a batch, and else the result of `alone`."""
-    key = scope(), layout.prefix, commit
-    writes = client._batchers.get(key) or client._batchers.setdefault(key, _Writes(client, layout, commit))
-    caller, is_alone = object(), not (writes.callers or writes.is_gathering)
-    try:
-        writes.callers.add(caller)
-        return True if not is_alone and writes.join(one) else run(client, alone())
-    finally:
-        writes.callers.discard(caller)
+    """Returns True if a queue's write was committed in a batch, and else the result of `alone`."""
+    together = partial(queue_batches.commit_parts, commit, client._objects, layout)
+    return share(client, (layout.prefix, commit), together, queue_batches.part_of(one), alone)
 
 
-class _Writes:
-    def __init__(self, client: Caller, layout: Layout, commit: Commit) -> None:
-        self.callers: set[object] = set()
-        self.is_gathering = False
-        self._client, self._layout, self._commit = client, layout, commit
-        self._line: deque[tuple[Write, _Waiter[bool]]] = deque()
+class _Line:
+    def __init__(self, client: Caller, commit: Commit) -> None:
+        self._client, self._commit = client, commit
+        self._line: deque[tuple[Part[Any], _Waiter[Any]]] = deque()
         """Each caller has at most one entry, apart from those that were given up."""
+        self._callers: set[_Waiter[Any]] = set()
+        self._sending: set[Batch] = set()
+        self._failing: set[Batch] = set()
         self._runner = Runner()
 
-    def join(self, one: Write) -> bool:
-        waiter: _Waiter[bool] = _Waiter()
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._callers or self._sending)
+
+    def join(self, part: Part[Any]) -> Any:
+        if self._failing:
+            return ALONE
+        waiter: _Waiter[Any] = _Waiter()
         try:
-            self._line.append((one, waiter))
-            self._runner.start(self._send_all)
+            self._callers.add(waiter)
+            self._line.append((part, waiter))
+            # In another thread, a batch may have failed since the first check.
+            if (self._failing or not self._start()) and waiter.take():
+                return ALONE
             waiter.signal.wait()
+            if waiter.error is not None:
+                raise waiter.error
+            return waiter.outcome
         finally:
+            part.has_left, waiter.error = True, None  # the error refers to this frame
             waiter.take()
-        if waiter.error is not None:
-            raise waiter.error
-        return bool(waiter.outcome)
+            self._callers.discard(waiter)
+            if waiter.resumed is not None:
+                waiter.resumed.set()
+
+    def _start(self) -> bool:
+        try:
+            self._runner.start(self._send_all)
+        except RuntimeError:  # no thread can start
+            return False
+        return True
 
     def _send_all(self) -> None:
-        while self._line:
-            batch, waiters = Batch(), []
-            while self._line:
-                one, waiter = self._line[0]
-                if not batch.add(one):
-                    break
-                self._line.popleft()
-                if waiter.take():
-                    waiters.append(waiter)
-                else:
-                    batch.writes.pop()
-            if waiters:
-                self._send(batch.writes, waiters)
-                _gather(self, len(waiters))
+        while batches := self._take_batches():
+            for batch, waiters in batches[1:]:
+                try:
+                    spawn(partial(self._send, batch, waiters))
+                except RuntimeError:  # no thread can start
+                    self._send(batch, waiters)
+            batch, waiters = batches[0]
+            # Many callers call again at once. The next batch would miss them if it left before they woke up.
+            waiters[-1].resumed = resumed = Signal()
+            self._send(batch, waiters)
+            if not batch.parts[-1].has_left:
+                resumed.wait(RESUME_SECONDS_MAX)
 
-    def _send(self, writes: list[Write], waiters: list[_Waiter[bool]]) -> None:
-        is_done = False
+    def _take_line(self) -> Iterator[tuple[Part[Any], _Waiter[Any]]]:
+        with suppress(IndexError):  # a failing batch has emptied it
+            for _ in range(len(self._line)):
+                part, waiter = self._line.popleft()
+                if waiter.take():
+                    yield part, waiter
+
+    def _take_batches(self) -> list[tuple[Batch, list[_Waiter[Any]]]]:
+        batches: list[tuple[Batch, list[_Waiter[Any]]]] = []
+        for part, waiter in self._take_line():
+            if not batches or not batches[-1][0].has_room(part):
+                batches.append((Batch(), []))
+            batch, waiters = batches[-1]
+            if batch.add(part):
+                waiters.append(waiter)
+            else:  # batch after batch, the writers of one key would take a round trip each
+                waiter.answer(ALONE)
+        return batches
+
+    def _note_failure(self, batch: Batch) -> None:
+        self._failing.add(batch)
+        for _, waiter in self._take_line():
+            waiter.answer(ALONE)
+
+    def _send(self, batch: Batch, waiters: list[_Waiter[Any]]) -> None:
+        outcomes: Sequence[Any] = [ALONE] * len(waiters)
         error: BaseException | None = NotAnsweredError(Code.CANCELED, "the request was cut short")
+        self._sending.add(batch)
         try:
-            is_done = run(self._client, self._commit(self._client._objects, self._layout, writes))
-            error = None
+            protocol = supervised(self._commit, batch.parts, partial(self._note_failure, batch))
+            outcomes, error = run(self._client, protocol), None
         except (NotAnsweredError, UnavailableError) as outage:
             error = outage
         except EtcrayError:  # nothing was changed, and the cause may be one caller's
@@ -129,12 +189,12 @@ class _Writes:
         except Exception as bug:
             error = bug
         finally:
-            for waiter in waiters:
-                waiter.answer(is_done, error)
-            while error is not None and self._line:  # or they would wait out the outage batch by batch
-                _, waiter = self._line.popleft()
-                if waiter.take():
-                    waiter.answer(None)
+            for waiter, outcome in zip(waiters, outcomes, strict=True):
+                waiter.answer(outcome, error)
+            if error is not None:  # the runner may have been cancelled
+                self._note_failure(batch)
+            self._failing.discard(batch)
+            self._sending.discard(batch)
 
 
 def get(
@@ -236,4 +296,12 @@ class _Gets:
                 if messages and self._answer(waiter, messages[0]):
                     del messages[0]
             self._give_back(messages)
-            _gather(self, served)
+            if served >= BUSY_CALLERS:
+                self._gather()
+
+    def _gather(self) -> None:
+        self.is_gathering = True
+        try:
+            Signal().wait(GATHER_SECONDS)
+        finally:
+            self.is_gathering = False

@@ -7,6 +7,7 @@ import os
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Generic, Self, SupportsIndex, TypeVar
 
 from etcray.client import many
@@ -14,10 +15,12 @@ from etcray.client.compare import Condition, ModRevision
 from etcray.client.core import expiry, steps
 from etcray.client.core.caching import CacheOptions, WhenStale
 from etcray.client.core.requests import Delete, Operation, Put
+from etcray.client.generated import batching
 from etcray.client.generated.cached_view import CachedView
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.object_base import Handle
 from etcray.client.objects import codecs, counters, updates
+from etcray.client.objects.batches import Part
 from etcray.client.objects.codecs import Codec
 from etcray.client.objects.handles import MISSING, Operators
 from etcray.client.objects.updates import DictChange
@@ -51,7 +54,9 @@ class Dict(Handle, Operators[V]):
         return full
 
     def _pair(self, key: str) -> KeyValue | None:
-        return self._run(expiry.get(self._context, self._key(key)))
+        context, full = self._context, self._key(key)
+        together, alone = partial(updates.get_parts, context), partial(expiry.get, context, full)
+        return batching.share(self._client, ("get", self._prefix), together, Part(full), alone)
 
     def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
         return self._run(updates.snapshot(self._context, self._prefix, keys_only=keys_only))
@@ -72,7 +77,11 @@ class Dict(Handle, Operators[V]):
 
     def set(self, key: str, value: V, ttl: Seconds | None = None) -> None:
         """With `ttl`, the entry expires after so many seconds; without, it loses any TTL that it had."""
-        self._run(steps.once(self._context, self._prefix, [], [self.prepare_set(key, value, ttl)]))
+        context, prefix, put = self._context, self._prefix, self.prepare_set(key, value, ttl)
+        part = Part(put, put.message.ByteSize(), key=key.encode())
+        together = partial(updates.set_parts, context, prefix)
+        alone = partial(steps.once, context, prefix, [], [put])
+        batching.share(self._client, ("set", prefix), together, part, alone)
 
     def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """The entries of any number of keys, at one revision. Missing keys are left out."""

@@ -3,12 +3,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import SupportsIndex
 
 from etcray.client.core import steps
+from etcray.client.generated import batching
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.object_base import Handle
 from etcray.client.objects import rate_limits
+from etcray.client.objects.batches import Part
 from etcray.client.objects.rate_limits import Admission, Limit
 from etcray.support.durations import Seconds, to_seconds
 
@@ -29,7 +32,11 @@ class Limiter(Handle):
 
     def try_acquire(self, key: str = "", *, cost: SupportsIndex = 1) -> Admission:
         """Ask without waiting. A refused call uses no units, and learns when to retry."""
-        return self._run(rate_limits.try_acquire(self._context, self._limit, key, cost))
+        context, limit = self._context, self._limit
+        part, name = Part(limit.units_of(cost)), (limit.key_of(key), limit.rate, limit.period_ms)
+        together = partial(rate_limits.admit_parts, context, limit, key)
+        alone = partial(rate_limits.try_acquire, context, limit, key, part.work)
+        return batching.share(self._client, name, together, part, alone)
 
     def reset(self, key: str = "") -> None:
         """Forget the calls of one key. Other processes may go on refusing it for a second."""

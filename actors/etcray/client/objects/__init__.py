@@ -18,13 +18,14 @@ Modules
 -------
 Protocols are pure generators of `core.steps`, which tests interleave under a seed:
 
+    batches          which concurrent calls share a request
     updates          dictionaries and actor state
     counters         counters, which use etcray's own command ADD where the store has it
     rate_limits      limiters, which likewise use ADMIT
     permits, rounds  semaphores, barriers
     queue_items      the keys of a queue; queue_consumer claims items; queue_calls does everything else
     queue_states     the states of a delivery and of a consumer; queue_settlement ends an attempt
-    queue_status     the status, result and cancellation of one item
+    queue_status     the status and cancellation of single items; queue_waits waits for their results
     queue_listing    the items in one state, a page at a time
     queue_batches    puts and acknowledgements of concurrent callers in one transaction
     codecs, errors   values to bytes; the exceptions

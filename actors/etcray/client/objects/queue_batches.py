@@ -1,25 +1,21 @@
 # etcray: pure
 """The puts, or the acknowledgements, of concurrent callers as one transaction.
 
-A batch commits as a whole or not at all. If it is refused, each caller sends its own write, and gets the
-answer that it would have got alone. So one caller's failure costs the others a request, and nothing else.
+A batch commits as a whole or not at all. If it fails, each caller sends its own write; see `batches`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final
 
 from etcray.client.compare import CreateRevision
 from etcray.client.core import steps
 from etcray.client.core.requests import Delete, Operation, Put
-from etcray.client.core.steps import GROUPED_ITEMS_MAX, VALUE_BYTES_MAX, Context, IfAbsent, Steps
+from etcray.client.core.steps import Context, IfAbsent, Steps
 from etcray.client.objects import queue_calls
-from etcray.client.objects.queue_items import Delivery, Layout
-
-WRITES_MAX: Final = 64
-BYTES_MAX: Final = VALUE_BYTES_MAX // 2
+from etcray.client.objects.batches import ALONE, Part
+from etcray.client.objects.queue_items import Delivery, Layout, name_in
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,23 +31,25 @@ def can_share(operations: Sequence[Operation]) -> bool:
     return all(type(operation) in (Put, Delete, IfAbsent) for operation in operations)
 
 
-class Batch:
-    def __init__(self) -> None:
-        self.writes: list[Write] = []
-        self._guards: set[bytes | None] = set()
-        self._bytes = self._operations = 0
+Commit = Callable[[Context, Layout, Sequence[Write]], Steps[bool]]
 
-    def add(self, write: Write) -> bool:
-        """False if it has to wait for the next batch. Of two writes with one guard, only one may succeed."""
-        size = self._bytes + sum(operation.message.ByteSize() for operation in write.operations)
-        count = self._operations + len(write.operations)
-        is_full = len(self.writes) == WRITES_MAX or size > BYTES_MAX or count > GROUPED_ITEMS_MAX
-        if self.writes and (is_full or (write.guard is not None and write.guard in self._guards)):
-            return False
-        self.writes.append(write)
-        self._guards.add(write.guard)
-        self._bytes, self._operations = size, count
-        return True
+
+def part_of(write: Write) -> Part[Write]:
+    return Part(write, sum([one.message.ByteSize() for one in write.operations]), len(write.operations))
+
+
+def commit_parts(
+    commit: Commit, context: Context, layout: Layout, parts: Sequence[Part[Write]]
+) -> Steps[list[bool]]:
+    """Of two writes with one guard, only one may succeed. The second goes alone afterwards."""
+    firsts: dict[bytes | int, int] = {}
+    for number, part in enumerate(parts):
+        firsts.setdefault(part.work.guard or number, number)
+    outcomes = [ALONE] * len(parts)
+    if (yield from commit(context, layout, [parts[number].work for number in firsts.values()])):
+        for number in firsts.values():
+            outcomes[number] = True
+    return outcomes
 
 
 def _operations_of(writes: Sequence[Write]) -> list[Operation]:
@@ -61,7 +59,10 @@ def _operations_of(writes: Sequence[Write]) -> list[Operation]:
 def put_all(context: Context, layout: Layout, writes: Sequence[Write]) -> Steps[bool]:
     are_new = [CreateRevision(write.guard) == 0 for write in writes if write.guard is not None]
     puts = steps.grouped(_operations_of(writes), len(are_new))
-    return (yield from steps.once(context, layout.prefix, are_new, puts)).succeeded
+    applied = yield from steps.once(context, layout.prefix, are_new, puts)
+    names = (name_in(write.operations[0].message.request_put.key) for write in writes)
+    queue_calls.note_puts(context, layout, names, applied)
+    return applied.succeeded
 
 
 def settle_all(context: Context, layout: Layout, writes: Sequence[Write]) -> Steps[bool]:

@@ -1,8 +1,11 @@
 # etcray: pure
 """The protocol of a rate limiter: one ADMIT command, or a compare-and-swap where the store has none.
 
-The algorithm is in `sliding_window` and `limiter_state` of `etcray_storage.protocol`. This module adds three
+The algorithm is in `sliding_window` and `limiter_state` of `etcray_storage.protocol`. This module adds four
 rules.
+
+Concurrent calls that do not wait ask for the sum of their costs. If that is refused, those that fit into the
+free units ask again, and the others ask alone.
 
 A waiter may go away without notice. So it reserves a turn only if its units would be free again within
 `LINE_MS_MAX`. Until then it sleeps and asks again, and the longest waiter of each process renews a claim.
@@ -20,6 +23,7 @@ from __future__ import annotations
 
 import math
 import operator
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, SupportsIndex
 
@@ -28,6 +32,7 @@ from etcray.client.core.requests import Delete, Put
 from etcray.client.core.steps import Context, KnownWindow, Pause, Steps, Waiters, delete_once
 from etcray.client.errors import UnavailableError
 from etcray.client.objects import extensions, updates
+from etcray.client.objects.batches import ALONE, Part
 from etcray.client.objects.errors import CodecError, RateLimitedError
 from etcray.client.results import KeyValue
 from etcray_storage.errors import Code
@@ -54,6 +59,8 @@ DELAY_SECONDS_FIRST: Final = 0.1
 DELAY_HALF_LIFE_SECONDS: Final = 2.0
 SWAP_PAUSE_SECONDS: Final = 0.02
 LATE_TURNS_MAX: Final = 10
+SUMS_MAX: Final = 3
+"""The most sums that one batch asks for."""
 ASK_AGAIN_SECONDS_MAX: Final = 2.0
 """A waiter without a turn sleeps no longer, so that it renews its claim and notices the end of another."""
 CLAIM_AFTER_SECONDS: Final = 1.0
@@ -93,18 +100,45 @@ class Limit:
             raise TypeError(f"a key of a limiter is a str, not {type(key).__name__}; give a cost as cost=")
         return self.prefix + b"keys/" + key.encode()
 
-    def request(self, key: str, cost: SupportsIndex) -> AdmitRequest:
+    def units_of(self, cost: SupportsIndex) -> int:
         if not hasattr(cost, "__index__") or operator.index(cost) < 1:
             raise ValueError(f"cost must be an integer of at least 1, not {cost!r}")
         units = operator.index(cost)
         if units > self.rate:
             raise ValueError(f"a cost of {units} can never be admitted at a rate of {self.rate}")
+        return units
+
+    def request(self, key: str, cost: SupportsIndex) -> AdmitRequest:
+        units = self.units_of(cost)
         return AdmitRequest(key=self.key_of(key), rate=self.rate, period_ms=self.period_ms, cost=units)
 
 
 def try_acquire(context: Context, limit: Limit, key: str, cost: SupportsIndex) -> Steps[Admission]:
     decision, _, _ = yield from _decide(context, limit, limit.request(key, cost))
     return Admission(bool(decision.window), decision.wait_ms / 1000, decision.remaining)
+
+
+def admit_parts(
+    context: Context, limit: Limit, key: str, parts: Sequence[Part[int]]
+) -> Steps[list[Admission]]:
+    """Each admitted call learns what it would have if they had asked in order."""
+    outcomes, free = [ALONE] * len(parts), limit.rate
+    for _ in range(SUMS_MAX):
+        chosen, total = [], 0
+        for number, part in enumerate(parts):
+            if total + part.work <= free and not part.has_left:
+                chosen.append(number)
+                total += part.work
+        if not chosen:
+            break
+        decision, _, _ = yield from _decide(context, limit, limit.request(key, total))
+        if decision.window:
+            for number in chosen:
+                total -= parts[number].work
+                outcomes[number] = Admission(True, 0.0, decision.remaining + total)
+            break
+        free = decision.remaining
+    return outcomes
 
 
 def acquire(

@@ -13,6 +13,7 @@ from etcray.client.core import calls, expiry, steps
 from etcray.client.core.requests import Delete, Operation, Put, Range
 from etcray.client.core.steps import Context, Pause, Steps, as_range, when
 from etcray.client.errors import AccessDeniedError, CompactedError, ExhaustedError
+from etcray.client.objects.batches import Awaited, Part
 from etcray.client.objects.errors import CodecError, FencedError
 from etcray.client.results import KeyValue, RangeResult
 from etcray.client.values import prefix_end
@@ -180,6 +181,20 @@ def count(context: Context, prefix: bytes, enough: int | None = None) -> Steps[i
 
 def _none_overdue(context: Context, start: bytes, end: bytes) -> Condition:
     return Lease(start, end) > deadlines.at(expiry.now_ms(context))
+
+
+def set_parts(context: Context, prefix: bytes, parts: Sequence[Part[Put]]) -> Steps[list[None]]:
+    """The writes of concurrent callers, at one revision. A resent copy leaves out those that were cancelled,
+    because their callers may have written the key again."""
+    yield from steps.once(context, prefix, [], Awaited(parts))
+    return [None] * len(parts)
+
+
+def get_parts(context: Context, parts: Sequence[Part[bytes]]) -> Steps[list[KeyValue | None]]:
+    """The reads of concurrent callers."""
+    pairs = yield from get_many(context, [*{part.work: None for part in parts}])
+    found = {pair.key: pair for pair in pairs}
+    return [found.get(part.work) for part in parts]
 
 
 def set_many(context: Context, prefix: bytes, puts: Sequence[Put]) -> Steps[None]:

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Callable, Hashable
-from typing import TypeVar
+from typing import Final, TypeVar
 
+from etcray.client.core import lanes
 from etcray.client.core.threads import Background, start_thread, wait_interruptibly
 
 T = TypeVar("T")
 
+THREAD_NAME: Final = "etcray-batches"
+
 
 def scope() -> Hashable:
-    """All threads can wait for each other."""
-    return None
+    """All threads can wait for each other. But a finalizer or a signal handler must not wait for a runner
+    that it has suspended, whose connection its thread is using, or that the interpreter has stopped."""
+    is_nested = lanes.this_thread.depth or threading.current_thread().name == THREAD_NAME
+    return object() if is_nested or sys.is_finalizing() else None
 
 
 def spawn(work: Callable[[], None]) -> None:
-    start_thread(work, "etcray-queue")
+    start_thread(work, THREAD_NAME)
 
 
 def run_to_end(work: Callable[[], T], _can_stop: Callable[[], bool], _undo: Callable[[T], None]) -> T:
@@ -49,7 +55,7 @@ class Runner(Background):
     """Runs one `work` at a time. That must return only when it has found nothing to do."""
 
     def __init__(self) -> None:
-        super().__init__("etcray-queue")
+        super().__init__(THREAD_NAME)
         self._work: list[Callable[[], None]] = []
         """Empty while it is idle, because the work refers to the runner's owner."""
 
