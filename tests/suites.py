@@ -35,6 +35,7 @@ PARTS: Final = {
     "consistency": "campaigns against real clusters, with more operations or with planted bugs",
     "hosts": "campaigns in which four to six hosts come and go; .ci/run has one of them",
     "ray-failures": "campaigns with restarts of Ray's head, and its memory monitor; .ci/run has one restart",
+    "outages": "four outages on three hosts, each ended by the advice of `status`; .ci/run has the head's",
     "cuts-ray": "the consistency campaign under network cuts, beside etcd; .ci/run has one cut",
     "cuts-direct": "the other half of those cuts, on the transport `direct`",
     "churn": "soak runs on five hosts",
