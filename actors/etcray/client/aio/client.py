@@ -73,8 +73,7 @@ class AsyncClient(AsyncCaller):
         self, key: Data, *, revision: int = 0, serializable: bool = False
     ) -> results.KeyValue | None:
         """Get one key; None if it does not exist."""
-        options = RangeOptions(revision=revision, serializable=serializable)
-        return calls.first(await self._call(calls.range(key, None, options)))
+        return await self._call(calls.get(key, revision, serializable))
 
     async def range(
         self, key: Data, range_end: Data | None = None, **options: Unpack[RangeOptions]

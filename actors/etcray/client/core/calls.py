@@ -20,7 +20,7 @@ from etcray.client.core.requests import (
     put_request,
     range_request,
 )
-from etcray.client.values import Data
+from etcray.client.values import Data, to_bytes
 from etcray.protocol.responses import parse_response
 from etcray_storage.proto import counter_pb2, limiter_pb2, rpc_pb2
 
@@ -65,6 +65,17 @@ def mapped(call: Call[Given], convert: Callable[[Given], Result]) -> Call[Result
 def put(key: Data, value: Data, options: PutOptions) -> Call[results.PutResult]:
     request = put_request(key, value, options)
     return _call("KV/Put", request, rpc_pb2.PutResponse, results.put_result, writes=True)
+
+
+def get(key: Data, revision: int, serializable: bool) -> Call[results.KeyValue | None]:
+    """The most frequent read. It needs neither the options of a range nor its result."""
+    request = rpc_pb2.RangeRequest(key=to_bytes(key), revision=revision, serializable=serializable)
+    return Call("/etcdserverpb.KV/Range", request.SerializeToString(), _only_pair, False)
+
+
+def _only_pair(answer: bytes) -> results.KeyValue | None:
+    pairs = rpc_pb2.RangeResponse.FromString(answer).kvs
+    return results.key_value(pairs[0]) if pairs else None
 
 
 def range(key: Data, range_end: Data | None, options: RangeOptions) -> Call[results.RangeResult]:

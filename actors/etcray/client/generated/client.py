@@ -71,8 +71,7 @@ class Client(Caller):
 
     def get(self, key: Data, *, revision: int = 0, serializable: bool = False) -> results.KeyValue | None:
         """Get one key; None if it does not exist."""
-        options = RangeOptions(revision=revision, serializable=serializable)
-        return calls.first(self._call(calls.range(key, None, options)))
+        return self._call(calls.get(key, revision, serializable))
 
     def range(
         self, key: Data, range_end: Data | None = None, **options: Unpack[RangeOptions]
