@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from asyncio import Future
 from collections.abc import Iterator
 
 import grpc
 import pytest
 
-from etcray.gateway.dispatch.proposals import Reply
+from etcray.gateway.auth.readers import PermissionRead
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.direct_stream import GatheredResponses
 from etcray.gateway.http.request_head import HeaderFields
-from etcray.gateway.services.watch import WatchService
+from etcray.gateway.services.context import ANYBODY
 from etcray_storage.errors import STOPPED, error_by_number
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.proto.kv_pb2 import Event
@@ -329,25 +328,17 @@ def test_strangers_who_come_together_share_the_question_whether_they_may(gateway
 
 def test_whoever_comes_behind_a_question_asks_again(gateway: ServingGateway) -> None:
     """Its answer may be older than what was promised to him."""
-    service = WatchService(gateway.server.context, gateway.server.watches)
 
-    def ask() -> Future[Reply]:
-        return service.may_watch(None, b"k", b"")
+    def ask() -> PermissionRead:
+        return gateway.server.context.readers.read(ANYBODY)
 
-    def ask_twice() -> tuple[Future[Reply], bool]:
+    def ask_twice() -> tuple[PermissionRead, bool]:
         question = ask()
         return question, ask() is question
 
     question, is_shared = gateway.call(ask_twice)
     assert is_shared
     assert gateway.call(ask) is not question  # it has left
-
-    def ask_in_vain() -> bool:
-        question = ask()
-        question.cancel()
-        return ask() is question
-
-    assert not gateway.call(ask_in_vain)
 
 
 def test_nobody_asks_for_events_while_nobody_watches(gateway: ServingGateway) -> None:

@@ -22,7 +22,12 @@ from etcray.protocol.methods import Kind
 from etcray.protocol.spec import GatewaySpec
 from etcray.support.waiters import run
 from etcray_storage.proto.kv_pb2 import Event
-from etcray_storage.proto.rpc_pb2 import CompactionRequest, WatchCreateRequest, WatchResponse
+from etcray_storage.proto.rpc_pb2 import (
+    AuthRoleAddRequest,
+    CompactionRequest,
+    WatchCreateRequest,
+    WatchResponse,
+)
 from etcray_storage.protocol.commands import Batch, CommandKind
 from etcray_storage.protocol.limits import GATEWAYS_MAX
 from etcray_storage.protocol.types import MemberId
@@ -302,3 +307,24 @@ def test_as_many_gateways_as_a_cluster_may_have_wait_at_one_member(tmp_path: Pat
         for poll, wait in zip(polls, waits, strict=True):
             assert wait.waiter.wait(30)
             assert run(poll).revisions == [2]
+
+
+def test_a_compaction_or_an_auth_change_ends_a_poll(cluster: LocalCluster) -> None:
+    """Gateways create watchers from what their last poll has told them."""
+    member = cluster.leader()
+    changes = (
+        (CommandKind.COMPACT, CompactionRequest(revision=1)),
+        (CommandKind.ROLE_ADD, AuthRoleAddRequest(name="new")),
+    )
+    for sequence, (kind, request) in enumerate(changes, 1):
+        known = member.watch(api.encode(api.WatchPoll(0, False, 1000, 0.0)))
+        news = (known.compact_revision, known.auth_changes)
+        poll = api.encode(api.WatchPoll(known.revision, False, 1000, 5.0, 0, None, 0, *news))
+        waiting = member.waiting_calls[Kind.WATCH](poll)
+        wait = next(waiting)
+        cluster.propose(Batch(SESSION, sequence, 0, bytes([kind]), [request.SerializeToString()]))
+        assert wait.waiter.wait(WAIT_SECONDS)
+        reply = run(waiting)
+        assert (reply.compact_revision, reply.auth_changes) > news
+        with pytest.raises(StopIteration):  # a poll that arrives after the change does not wait
+            next(member.waiting_calls[Kind.WATCH](poll))

@@ -91,8 +91,26 @@ MUTANTS = (
     Mutant(
         "a watch goes on without its permission",
         "W13",
-        (Edit("WatchFeed._poll_while_watched", "self.when_auth_changed()", "pass"),),
+        (Edit("WatchFeed._poll_while_watched", "await self.when_auth_changed()", "pass"),),
         ("tests/gateway/test_auth.py::test_a_watch_ends_when_its_permission_does",),
+    ),
+    Mutant(
+        "events are delivered while permissions are checked again",
+        "W13",
+        (
+            Edit(
+                "WatchFeed._poll_while_watched",
+                "await self.when_auth_changed()",
+                "self._dispatcher.start(self.when_auth_changed())",
+            ),
+        ),
+        ("tests/gateway/watch/test_permissions.py",),
+    ),
+    Mutant(
+        "a gateway keeps cached permissions after its own auth command",
+        "W13",
+        (Edit("AuthService._propose", "self._context.readers.forget()", "pass"),),
+        ("tests/gateway/watch/test_permissions.py",),
     ),
     Mutant(
         "a proxy's certificate is the user of a JSON request",

@@ -90,12 +90,12 @@ class GatewayServer:
         json_gateway = JsonGateway(self._router)
         routes.json_api = json_gateway.handle
         self._router.exchange = json_gateway.exchange
-        kv = KvService(self.context)
+        self.watches = WatchFeed(cluster_id, self.dispatcher, rng, progress_seconds)
+        kv = KvService(self.context, self.watches.hub.compacted)
         kv.register(self._router)
         RangeStreamService(self.context).register(self._router)
         leases = LeaseService(self.context, rng)
         leases.register(self._router)
-        self.watches = WatchFeed(cluster_id, self.dispatcher, rng, progress_seconds)
         watches = WatchService(self.context, self.watches)
         watches.register(self._router)
         line = LockQueue(

@@ -233,6 +233,9 @@ class WatchPoll(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The keys whose events are needed, as in `key_ranges`; None for all."""
     due_revision: int = 0
     """If positive, the member replies as soon as it has applied this revision, even without events."""
+    compact_revision: int | None = None
+    auth_changes: int | None = None
+    """The values that the gateway knows. The member replies as soon as one of its own is higher."""
 
 
 class WatchEvents(msgspec.Struct, frozen=True, array_like=True, gc=False):

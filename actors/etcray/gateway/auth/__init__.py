@@ -4,7 +4,8 @@ What it promises
 ----------------
 A gateway only identifies the user of a request. The result travels with the request as a `ByUser`. The state
 machine decides, in log order, whether authentication is enabled and whether the user has permission. So a
-gateway with stale knowledge may delay a client, but never grants access.
+gateway with stale knowledge may delay a client, but never grants access. Watches are the exception: a gateway
+checks them against cached permissions (`readers`), but delivers no event from after a revocation.
 
 How clients authenticate
 ------------------------

@@ -91,6 +91,8 @@ class Dispatcher:
         self._has_links = asyncio.Event()
         self.is_read_only = False
         """The cluster follows a source: clients may change neither keys nor leases."""
+        self.is_only_gateway = True
+        """If so, `highest_revision` covers every write that any client knows of."""
         self._relay_above = tuning.relay_above_gateways
         self.election_seconds = timing.election_seconds
         self.router = BatchRouter(links, secrets.randbits(62))
@@ -249,6 +251,7 @@ class Dispatcher:
 
     def set_gateways(self, count: int, index: int) -> None:
         """Set the number of gateways in the cluster and the index of this one, which decide on its relay."""
+        self.is_only_gateway = count == 1
         self.router.relays.set_gateways(count, index, self._relay_above)
 
     def member_died(self, member: MemberId) -> None:

@@ -86,7 +86,9 @@ class AuthService:
 
     async def _propose(self, kind: CommandKind, request: bytes, call: Call) -> bytes:
         check_size(request)
-        return self._context.answer(await self._context.dispatcher.propose(kind, request, call.by))
+        reply = await self._context.dispatcher.propose(kind, request, call.by)
+        self._context.readers.forget()
+        return self._context.answer(reply)
 
     async def enable(self, request: bytes, call: Call) -> bytes:
         parse_message(rpc.AuthEnableRequest, request)

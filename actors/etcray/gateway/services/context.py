@@ -8,6 +8,7 @@ from collections.abc import Awaitable
 from typing import Final, final
 
 from etcray.gateway.auth.callers import Callers
+from etcray.gateway.auth.readers import Readers
 from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.gateway.dispatch.proposals import Reply
 from etcray.gateway.dispatch.tickets import AnswerStream, Ticket
@@ -46,6 +47,7 @@ class ServiceContext:
         "dispatcher",
         "endpoints",
         "place",
+        "readers",
     )
 
     def __init__(
@@ -58,6 +60,7 @@ class ServiceContext:
         self.cluster_id = cluster_id
         self.dispatcher = dispatcher
         self.callers = callers or Callers(dispatcher)
+        self.readers = Readers(dispatcher)
         self.endpoints = endpoints
         """The client URLs of all gateways, by their indexes; replaced as a whole when they change."""
         self.place = 0

@@ -7,8 +7,10 @@ that must look at the store is decided by the state machine, in log order.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, final
 
+from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.grpc.unary_call import Responder, awaited
@@ -30,8 +32,10 @@ _TXN: Final = CommandKind.TXN
 
 @final
 class KvService:
-    def __init__(self, context: ServiceContext) -> None:
+    def __init__(self, context: ServiceContext, on_compacted: Callable[[int], None]) -> None:
+        """`on_compacted` gets the revision of each compaction, before its client is answered."""
         self._context = context
+        self._on_compacted = on_compacted
         self._dispatcher = context.dispatcher
         self.range = awaited(self._range)
         self.txn = awaited(self._txn)
@@ -42,7 +46,7 @@ class KvService:
         router.direct("/etcdserverpb.KV/Put", self._put)
         router.direct("/etcdserverpb.KV/DeleteRange", self._delete_range)
         router.direct("/etcdserverpb.KV/Txn", self._txn)
-        router.direct("/etcdserverpb.KV/Compact", self._compact)
+        router.unary("/etcdserverpb.KV/Compact", self._compact)
         router.direct("/etcraypb.Counter/Add", self._add)
         router.direct("/etcraypb.Counter/AddWithTtl", self._add_with_ttl)
         router.direct("/etcraypb.Limiter/Admit", self._admit)
@@ -96,9 +100,12 @@ class KvService:
         rate_limits.check(parse_message(AdmitRequest, request))
         self._propose(CommandKind.ADMIT, request, answer)
 
-    def _compact(self, request: bytes, answer: Responder) -> None:
-        parse_message(rpc.CompactionRequest, request)
-        self._propose(CommandKind.COMPACT, request, answer)
+    async def _compact(self, request: bytes, call: Call) -> bytes:
+        message = parse_message(rpc.CompactionRequest, request)
+        check_size(request)
+        reply = await self._dispatcher.propose(CommandKind.COMPACT, request, call.by)
+        self._on_compacted(message.revision)
+        return self._context.answer(reply)
 
     def _read(self, kind: ReadKind, request: bytes, answer: Responder, *, serializable: bool) -> None:
         waiting = ResponseTicket(self._context, answer)

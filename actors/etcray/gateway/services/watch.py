@@ -6,8 +6,16 @@ and never reads is stopped by HTTP/2 flow control.
 
 A client that closes its side of the stream goes on receiving, as with etcd.
 
-A watch's permission is checked when it is created, and again when users or roles have changed. A watch that
-is no longer permitted is cancelled within about a second, with the reason. (In etcd it continues for ever.)
+A watch's permission is checked when it is created, and again when users or roles have changed, before it gets
+any later event. A watch that is no longer permitted is cancelled, with the reason. (In etcd it continues for
+ever.)
+
+A watch is created without a call to a member if the gateway has both the user's permissions (`auth.readers`)
+and the events from its start revision on. So a watch that races an auth change through another gateway may be
+created and then cancelled, and gets only recent events from before that change. A watch without a start
+revision also needs the current revision. A cluster's only gateway has that; any other learns it from the read
+of the permissions, so that a write that another gateway has answered is no new event.
+
 The token is verified only at the start, because most client libraries refresh it for a new watch, but not for
 a running one.
 """
@@ -19,6 +27,7 @@ from typing import Final, final
 
 from mypy_extensions import mypyc_attr
 
+from etcray.gateway.auth.readers import PermissionRead
 from etcray.gateway.dispatch.leader_guard import LeaderGuard
 from etcray.gateway.dispatch.proposals import Reply
 from etcray.gateway.grpc.calls import Call
@@ -28,14 +37,16 @@ from etcray.gateway.grpc.router import Router
 from etcray.gateway.grpc.streaming_call import in_a_task
 from etcray.gateway.services.context import ANYBODY, ServiceContext
 from etcray.gateway.watch.feed import WatchFeed
+from etcray.gateway.watch.stream import Watcher
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.protocol import limits
-from etcray_storage.protocol.commands import By, Right
+from etcray_storage.protocol.commands import By
+from etcray_storage.protocol.types import NOBODY
 from etcray_storage.protocol.wire import plain_watch
 
 REVIEWED_AT_ONCE: Final = 256
-"""Watchers whose permissions are checked concurrently after an auth change."""
+"""Streams whose permissions are checked concurrently after an auth change."""
 REVIEW_AGAIN_SECONDS: Final = 1.0
 """The pause before a retry, if the members could not check a permission."""
 
@@ -46,28 +57,15 @@ def as_go_prints(error: EtcdError) -> str:
     return f"rpc error: code = {code} desc = {error.message}"
 
 
-def _retrieve_exception(answer: asyncio.Future[Reply]) -> None:
-    """Retrieve the exception, or asyncio would log it."""
-    if not answer.cancelled():
-        answer.exception()
-
-
 class WatchService:
     def __init__(self, context: ServiceContext, feed: WatchFeed) -> None:
         self._context = context
         self._feed = feed
         self._guard = LeaderGuard(context.dispatcher)
         self.watch = in_a_task(self._watch)
-        feed.when_auth_changed = self.recheck_permissions
+        feed.when_auth_changed = self._auth_changed
+        feed.when_poll_failed = context.readers.forget
         self.open: dict[_Watching, None] = {}
-        self.changes = 0
-        """The number of auth changes seen."""
-        self._is_rechecking = False
-        self._of_anonymous: asyncio.Future[Reply] | None = None
-        """The permission check that anonymous clients share."""
-        self._next_batch_id = 0
-        """The anonymous user's permission check is still unsent while the router's next batch has this
-        number."""
 
     def register(self, router: Router) -> None:
         router.direct_stream("/etcdserverpb.Watch/Watch", self._watch)
@@ -77,47 +75,39 @@ class WatchService:
         guard = self._guard if call.wants_leader else None
         return _Watching(self._feed, self._context, responses, guard, call, self)
 
-    def may_watch(self, by: By | None, key: bytes, range_end: bytes) -> asyncio.Future[Reply]:
-        """Check the permission to watch a range. The future fails with an EtcdError if it is denied.
-        Anonymous clients may watch everything or nothing, so they share a check as long as it has not been
-        sent.
-        """
-        if by is not None:
-            return self._context.may(by, Right.RANGE, key, range_end)
-        router = self._context.dispatcher.router
-        asked = self._of_anonymous
-        if asked is None or asked.done() or self._next_batch_id != router.next_number:
-            self._next_batch_id = router.next_number
-            self._of_anonymous = asked = self._context.may(None, Right.SIGNED_IN)
-            asked.add_done_callback(_retrieve_exception)  # they may all be gone by then
-        return asked
+    @property
+    def _is_auth_enabled(self) -> bool:
+        """Whether authentication was enabled at the last poll."""
+        return self._feed.hub.auth_changes & 1 == 1
+
+    def check(self, by: By, key: bytes, range_end: bytes, start_revision: int) -> PermissionRead | None:
+        """Start the permission check for a new watcher. None means that it may be created without one."""
+        dispatcher, readers = self._context.dispatcher, self._context.readers
+        if start_revision:
+            has_start = self._feed.hub.has_events_from(start_revision)
+        else:
+            has_start = dispatcher.is_only_gateway
+        if has_start and readers.allows(by, key, range_end):
+            return None
+        # Without authentication the hub has only public events, so a stale answer does no harm.
+        serializable = dispatcher.router.leader == NOBODY and not self._is_auth_enabled
+        return readers.read(by, serializable=serializable)
 
     # --- changed permissions ----------------------------------------------------------------------
 
-    def recheck_permissions(self) -> None:
-        self.changes += 1
-        if not self._is_rechecking:
-            self._is_rechecking = True
-            self._context.dispatcher.start(self._end_forbidden())
-
-    async def _end_forbidden(self) -> None:
-        """Check every watcher's permission again, and cancel the watchers that have lost it. Repeats until no
-        check fails and no auth change occurs during a pass.
-        """
-        seen = -1
-        while seen != self.changes:
-            seen = self.changes
-            running = [(one, watch_id) for one in self.open for watch_id in one.running()]
-            for start in range(0, len(running), REVIEWED_AT_ONCE):
-                some = running[start : start + REVIEWED_AT_ONCE]
-                questions = [one.may_go_on(watch_id) for one, watch_id in some]
-                answers = await asyncio.gather(*questions, return_exceptions=True)
-                for (one, watch_id), answer in zip(some, answers, strict=True):
-                    if isinstance(answer, EtcdError) and not one.end_for(watch_id, answer):
-                        seen = -1  # nobody could say
-            if seen == -1:
-                await asyncio.sleep(REVIEW_AGAIN_SECONDS)
-        self._is_rechecking = False
+    async def _auth_changed(self) -> None:
+        """Cancel the watchers that have lost their permission. Returns only when all have been checked."""
+        self._context.readers.forget()
+        if not self._is_auth_enabled:
+            return
+        streams = list(self.open)
+        for start in range(0, len(streams), REVIEWED_AT_ONCE):
+            unchecked = streams[start : start + REVIEWED_AT_ONCE]
+            while unchecked:
+                results = await asyncio.gather(*[one.review() for one in unchecked])
+                unchecked = [one for one, is_done in zip(unchecked, results, strict=True) if not is_done]
+                if unchecked:
+                    await asyncio.sleep(REVIEW_AGAIN_SECONDS)
 
 
 @mypyc_attr(acyclic=True)
@@ -125,17 +115,16 @@ class WatchService:
 class _Request:
     """A queued request of a watch stream."""
 
-    __slots__ = ("allowed", "key", "message", "range_end", "since")
+    __slots__ = ("check", "key", "message", "range_end")
 
-    def __init__(self, key: bytes, range_end: bytes, message: rpc.WatchRequest | None, since: int) -> None:
+    def __init__(self, key: bytes, range_end: bytes, message: rpc.WatchRequest | None) -> None:
         self.key = key
         """The key is empty unless the request creates a watcher."""
         self.range_end = range_end
         self.message = message
         """The message is None for a plain creation, which has only a key and a range end."""
-        self.since = since
-        """The number of auth changes when its permission was checked."""
-        self.allowed: asyncio.Future[Reply] | None = None
+        self.check: PermissionRead | None = None
+        """None if the request creates no watcher, or is known to be permitted."""
 
 
 @final
@@ -153,13 +142,13 @@ class _Watching(StreamSession):
         self._feed = feed
         self._hub = feed.hub
         self._context = context
-        self._by = call.by
+        self._by = call.by or ANYBODY
         self._session = call.session
         self._service = service
         service.open[self] = None
         self._waiting: list[_Request] = []
         """Creations that wait for their permission check, and the requests after them."""
-        self._asked: asyncio.Future[Reply] | None = None
+        self._asked: PermissionRead | None = None
         """The newest of these checks, which has a callback."""
         self._responses = responses
         self._guard = guard
@@ -185,20 +174,26 @@ class _Watching(StreamSession):
         self._context.callers.use(self._session)
         message: rpc.WatchRequest | None = None
         key, range_end = plain_watch(request)
+        start_revision = 0
         if not len(key):
             message = parse_message(rpc.WatchRequest, request)
             if message.HasField("create_request"):
                 create = message.create_request
-                key, range_end = create.key or b"\0", create.range_end
-        waiting = _Request(key, range_end, message, self._service.changes)
+                key, range_end, start_revision = create.key or b"\0", create.range_end, create.start_revision
+        waiting = _Request(key, range_end, message)
         if len(key):
-            waiting.allowed = asked = self._service.may_watch(self._by, key, range_end)
-            if asked is not self._asked:
-                self._asked = asked
-                asked.add_done_callback(self._answered)
+            check = self._service.check(self._by, key, range_end, start_revision)
+            if check is not None:
+                self._await(waiting, check)
         self._waiting.append(waiting)
-        if not len(key):
+        if len(self._waiting) == 1:
             self._go_on()
+
+    def _await(self, request: _Request, check: PermissionRead) -> None:
+        request.check = check
+        if check is not self._asked:
+            self._asked = check
+            check.reply.add_done_callback(self._answered)
 
     def _answered(self, _: asyncio.Future[Reply]) -> None:
         was_busy = self.is_busy()
@@ -209,26 +204,24 @@ class _Watching(StreamSession):
     def _go_on(self) -> None:
         """Process the queued requests in order, up to the first unfinished permission check."""
         waiting = self._waiting
-        answered: asyncio.Future[Reply] | None = None  # many in a row may share it
-        refusal: BaseException | None = None
         count = 0
         while count < len(waiting):
             request = waiting[count]
-            allowed = request.allowed
-            if allowed is not None and allowed is not answered:
-                if not allowed.done():
-                    break
-                answered, refusal = allowed, allowed.exception()
+            check = request.check
+            if check is not None and not check.reply.done():
+                break
             count += 1
-            if allowed is not None:
-                self._create(request, refusal)
-                if request.since != self._service.changes:
-                    self._service.recheck_permissions()
+            if len(request.key):
+                self._create(
+                    request, None if check is None else check.refusal(request.key, request.range_end)
+                )
             elif request.message is not None:
                 self._execute(request.message)
         del waiting[:count]
 
-    def _create(self, request: _Request, refusal: BaseException | None) -> None:
+    def _create(self, request: _Request, refusal: EtcdError | None) -> None:
+        if self._stream.error is not None:
+            return  # the stream has ended meanwhile
         answered = self._context.dispatcher.highest_revision
         if refusal is None:
             if request.message is None:
@@ -237,7 +230,6 @@ class _Watching(StreamSession):
                 create = request.message.create_request
                 self._hub.create(self._stream, create, answered, self._loop.time())
             return
-        assert isinstance(refusal, EtcdError), "as the dispatcher has it"
         if refusal.code is Code.UNAVAILABLE:
             self._hub.end_stream(self._stream, refusal)
         else:
@@ -252,22 +244,31 @@ class _Watching(StreamSession):
 
     # --- changed permissions ----------------------------------------------------------------------
 
-    def running(self) -> list[int]:
-        return list(self._stream.watchers)
-
-    async def may_go_on(self, watch_id: int) -> None:
-        """Raises EtcdError if the watch is no longer permitted, or the check fails."""
-        watcher = self._stream.watchers.get(watch_id)
-        if watcher is not None:
-            user, _, _, refusal = self._by or ANYBODY
-            by = (user, 0, 0, refusal)  # ignore the age of the token
-            await self._context.may(by, Right.RANGE, watcher.bucket.key, watcher.bucket.range_end)
-
-    def end_for(self, watch_id: int, refusal: EtcdError) -> bool:
-        """Cancel a watch that was denied. Returns False if the check itself failed."""
-        if refusal.code in (Code.UNAVAILABLE, Code.RESOURCE_EXHAUSTED):
+    async def review(self) -> bool:
+        """Cancel the watchers that are no longer permitted. Creations that still wait get a new check,
+        because theirs may predate the change. Returns False if the members could not be asked.
+        """
+        readers = self._context.readers
+        watchers: list[Watcher] = list(self._stream.watchers.values())
+        user, _, _, token_error = self._by
+        try:
+            for request in self._waiting:
+                if len(request.key):
+                    self._await(request, readers.read(self._by))
+            if not watchers:
+                return True
+            check = readers.read((user, 0, 0, token_error))  # ignore the age of the token
+        except EtcdError:
             return False
-        self._hub.cancel(self._stream, watch_id, as_go_prints(refusal))
+        await asyncio.wait((check.reply,))
+        error = check.error()
+        if error is not None and error.code in (Code.UNAVAILABLE, Code.RESOURCE_EXHAUSTED):
+            return False
+        for watcher in watchers:
+            if self._stream.watchers.get(watcher.watch_id) is watcher:
+                refusal = check.refusal(watcher.bucket.key, watcher.bucket.range_end)
+                if refusal is not None:
+                    self._hub.cancel(self._stream, watcher.watch_id, as_go_prints(refusal))
         return True
 
     # --- responses --------------------------------------------------------------------------------
@@ -292,9 +293,7 @@ class _Watching(StreamSession):
         if self._guard is not None:
             self._guard.leave(self._leader_lost)
         for request in self._waiting:
-            if request.allowed is not None:
-                request.allowed.remove_done_callback(self._answered)
-                if self._by is not None:  # anonymous clients share theirs
-                    request.allowed.cancel()
+            if request.check is not None:
+                request.check.reply.remove_done_callback(self._answered)
         self._waiting.clear()
         self._hub.close_stream(self._stream)

@@ -3,8 +3,8 @@
 
 `hub` describes how a watcher falls behind and catches up. Watchers of one range with nearby positions share a
 read. If many ranges lag at once, as after a member switch or a mass reconnection, all keys are read once for
-all of them. Events that are still in the hub's memory are not read, once a member has confirmed that they are
-not compacted. One read confirms that for all new watchers that wait.
+all of them. Events that are still in the hub's memory are not read. A new watcher that starts below a known
+compaction is the exception: a member's reply cancels it, and one read serves all such watchers.
 """
 
 from __future__ import annotations
@@ -105,6 +105,10 @@ class CatchUps:
         self._recent.clear()
         self._recent_bytes = 0
         self._floor = revision
+
+    def remembers(self, revision: int) -> bool:
+        """Whether all events from this revision up to the hub's position are in memory."""
+        return revision > self._floor
 
     def forget(self) -> None:
         assert not self._waiting, f"{len(self._waiting)} watchers wait for a hub that nobody uses"

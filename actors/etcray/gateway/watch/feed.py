@@ -12,6 +12,9 @@ Reads of past events are expensive, so they go to followers first. The exception
 read, because the leader knows of every compaction that a client was told of. A read of past events may take
 long, so the gateway waits for a follower as long as it answers status polls and has not stalled.
 
+A reply that reports an auth change may have events from after it. The feed holds that reply back until every
+watcher's permission has been checked again.
+
 If a member fails, is silent, or knows no leader, the feed switches to the next one. Each poll carries the
 hub's position, so a switch neither loses nor repeats events. While attempts keep failing, the pause between
 them grows, up to `RETRY_SECONDS_MAX`.
@@ -23,7 +26,7 @@ import asyncio
 import math
 import random
 import secrets
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from etcray.gateway.dispatch.dispatcher import Dispatcher
@@ -91,9 +94,11 @@ class WatchFeed:
         self._history_timeouts = 0
         """The number of timeouts since the last successful read of past events."""
         self._stopped = False
-        self._auth_changes = 0
-        self.when_auth_changed: Callable[[], None] = lambda: None
-        """Called when users, roles or the auth setting have changed, while there are watchers."""
+        self.when_auth_changed: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(0)
+        """Awaited after the first poll, and when users, roles or the auth setting have changed. The hub gets
+        no events meanwhile."""
+        self.when_poll_failed: Callable[[], None] = lambda: None
+        """Called when such a change may have gone unnoticed."""
 
     def when_ready(self, call: Callable[[], None]) -> None:
         """Call `call` once, when the hub knows its position and watchers may be created. The caller has an
@@ -170,11 +175,11 @@ class WatchFeed:
                 pause = 0.0
                 if poll.gateway and self._is_lagging(reply):
                     self._failed_at[self._poll_member] = self._loop.time()
+                if reply.auth_changes > self.hub.auth_changes:
+                    self.hub.auth_changes = reply.auth_changes
+                    await self.when_auth_changed()
                 self.hub.polled(reply)
                 self._dispatcher.router.returned(reply.revision)
-                if reply.auth_changes != self._auth_changes:
-                    self._auth_changes = reply.auth_changes
-                    self.when_auth_changed()
                 self._send()
                 self._announce_position()
                 self._schedule()
@@ -183,6 +188,7 @@ class WatchFeed:
                     await asyncio.sleep(self._dispatcher.router.relays.pause_seconds)
             elif reply is not None or not self._is_replaced():
                 self._failed_at[self._poll_member] = self._loop.time()
+                self.when_poll_failed()
                 pause = min(max(2 * pause, RETRY_SECONDS_MIN), RETRY_SECONDS_MAX)
                 await asyncio.sleep(pause + random.random() * self._dispatcher.router.relays.pause_seconds)
         self._polling = False

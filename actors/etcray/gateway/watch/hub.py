@@ -11,6 +11,10 @@ client, even if the events up to there have not arrived yet: a client must not g
 new event. The `created` response names that revision, so that a client that reconnects later knows where it
 was.
 
+A new watcher that starts within the hub's memory is served from there, unless the hub knows that its start is
+compacted. The hub learns of a compaction through this gateway before the client does, and of any other from
+the poll, which that compaction ends. So it lags as little as an etcd follower does.
+
 How a watcher is handed over from the past to the present, as a story:
 
 1. The hub is at 100. A watcher wants everything from 40 on: it is behind, with position 40. It is in the
@@ -103,6 +107,10 @@ class WatchHub:
         self.position: int | None = None
         """The position never decreases while there are watchers. Without any it is None, and no events are
         fetched."""
+        self.compact_revision = -1
+        """The highest that a poll has reported, or that a client of this gateway was told of."""
+        self.auth_changes = 0
+        """The highest that a poll has reported since the hub got its position. The feed sets it."""
         self.with_previous = False
         """Whether any watcher has asked for `prev_kv` since the hub got its position."""
         self.watcher_count = 0
@@ -226,13 +234,21 @@ class WatchHub:
             self.catch_ups.restart(position)
             self.schedule()
         if start <= position:
-            watcher.unchecked = True
+            watcher.unchecked = not self.has_events_from(start)
             self._fall_behind(watcher, start)
-        elif start <= current and self.subscription.gateway:  # it is in the past, and only the position lags
+        elif start < self.compact_revision:  # it is in the past, and only the position lags
             watcher.unchecked, watcher.synced = True, False
             self.subscription.wait(watcher, start)
             self.schedule()
         return watcher
+
+    def has_events_from(self, revision: int) -> bool:
+        """Whether a watcher can start at this revision without a read of past events."""
+        return revision >= self.compact_revision and self.catch_ups.remembers(revision)
+
+    def compacted(self, revision: int) -> None:
+        """Record a compaction."""
+        self.compact_revision = max(self.compact_revision, revision)
 
     def refuse(self, stream: WatchStream, reason: str, answered_revision: int) -> None:
         """Respond that a watcher cannot be created."""
@@ -296,11 +312,13 @@ class WatchHub:
         return WatchPoll(
             self.position or 0, self.with_previous, WATCH_POLL_BYTES, seconds,
             subscription.gateway, subscription.bounds, subscription.begin_poll(),
+            self.compact_revision, self.auth_changes,
         )  # fmt: skip
 
     def _forget(self) -> None:
         """Reset the hub after its last watcher: the next watcher must not start where the last one ended."""
         self.position = None
+        self.auth_changes = 0
         self.with_previous = False
         self.catch_ups.forget()
         self.subscription.reset()
@@ -308,6 +326,7 @@ class WatchHub:
     def polled(self, reply: WatchEvents) -> None:
         """A member's answer to the last poll; it may be another member than before."""
         assert reply.outcome is Outcome.ANSWERED, f"{reply.outcome} is no answer"
+        self.compacted(reply.compact_revision)
         if self.subscription.is_poll_obsolete:
             return
         known = self.identity

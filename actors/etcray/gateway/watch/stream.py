@@ -82,8 +82,8 @@ class Watcher:
         below the hub's, is not in its stream's queue.
         """
         self.unchecked = False
-        """The watcher starts at a past revision, and no member has confirmed yet that this is not compacted.
-        Events in the hub's memory are no proof: a client that has compacted them must get an error."""
+        """The watcher starts before the hub's memory or below a known compaction, and no member has confirmed
+        yet that its start is not compacted. It is not served from memory meanwhile."""
         self.with_previous = False
         self.no_put = False
         self.no_delete = False

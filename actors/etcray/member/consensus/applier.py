@@ -362,6 +362,7 @@ class Applier:
                 machine.keep(fetched, for_next_entry=True)
             answers = machine.apply(entry)
             self.events.append(machine.changes, machine.revision, machine.compact_revision)
+            self.events.auth_changes = machine.auth_changes
             changes = len(machine.changes)
             self._on_applied(entry, machine)
             membership = machine.membership

@@ -9,6 +9,7 @@ and reads the tables instead.
 Compaction removes nothing here: a live watcher must not lose events to another client's compaction.
 
 A poll may name the keys that it needs. It then sleeps through other events, and its position moves past them.
+A compaction or an auth change also ends a poll, because gateways create watchers from what they have cached.
 
 The store keeps the same `Changes` objects for reads of recently replaced values, so they share their memory.
 """
@@ -78,7 +79,7 @@ def columns_of(changes: Sequence[Change], with_previous: bool) -> Columns:
 class _Poll:
     """A waiting poll. Its parameters are as in `api.WatchPoll`."""
 
-    __slots__ = ("after", "bounds", "due_revision", "gateway", "is_watch")
+    __slots__ = ("after", "auth_changes", "bounds", "compact_revision", "due_revision", "gateway", "is_watch")
 
     def __init__(self, after: int, bounds: list[bytes] | None, due_revision: int, gateway: int) -> None:
         self.after = after
@@ -87,6 +88,8 @@ class _Poll:
         self.due_revision = due_revision
         self.gateway = gateway
         self.is_watch = True
+        self.compact_revision: int | None = None
+        self.auth_changes: int | None = None
 
 
 class EventRing:
@@ -108,6 +111,8 @@ class EventRing:
         self._floor = revision
         self._revision = revision
         self._compact_revision = compact_revision
+        self.auth_changes = 0
+        """The state machine's, which the applier sets before `notify`."""
         self._waiting: dict[Waiter[bool], _Poll] = {}
         self._of_gateways: dict[int, Waiter[bool]] = {}
         """The newest waiter of each gateway that has given its ID."""
@@ -185,6 +190,10 @@ class EventRing:
         """Whether the poll has to be answered now. `keys` caches the results of `_keys_above`."""
         if self._closed or (poll.due_revision > 0 and self._revision >= max(poll.due_revision, poll.after)):
             return True
+        if poll.compact_revision is not None and self._compact_revision > poll.compact_revision:
+            return self._revision >= poll.after
+        if poll.auth_changes is not None and self.auth_changes > poll.auth_changes:
+            return self._revision >= poll.after
         if self._revision <= poll.after:
             return False
         if poll.bounds is None or poll.after < self._floor:
@@ -221,6 +230,8 @@ class EventRing:
         bounds: list[bytes] | None = None,
         due_revision: int = 0,
         gateway: int = 0,
+        compact_revision: int | None = None,
+        auth_changes: int | None = None,
     ) -> Steps[RingAnswer | None]:
         """Wait for the events above `after`, and return whole revisions up to about `bytes_max`. The keyword
         parameters are as in `api.WatchPoll`.
@@ -229,6 +240,7 @@ class EventRing:
         closing, or has not applied up to `after`.
         """
         poll = _Poll(after, bounds, due_revision, gateway)
+        poll.compact_revision, poll.auth_changes = compact_revision, auth_changes
         yield from self._wait(poll, wait_seconds)
         return self._answer(poll.after, bytes_max, with_previous, bounds)
 

@@ -87,6 +87,8 @@ class WatchServer:
                 bounds=poll.bounds,
                 due_revision=poll.due_revision,
                 gateway=poll.gateway,
+                compact_revision=poll.compact_revision,
+                auth_changes=poll.auth_changes,
             )
         finally:
             if can_wait:
