@@ -441,14 +441,27 @@ class Summary:
 
 
 def summarize(context: Context, name: str) -> Steps[Summary | None]:
+    return _summary(name, (yield from steps.read(context, *_summary_ranges(name))))
+
+
+def summarize_all(context: Context) -> Steps[list[Summary]]:
+    names = yield from steps.object_names(context, MAPS)
+    groups = yield from steps.read_groups(context, [_summary_ranges(name) for name in names])
+    return [job for name, group in zip(names, groups, strict=True) if (job := _summary(name, group))]
+
+
+def _summary_ranges(name: str) -> list[Range]:
     prefix = prefix_of(name)
-    results, files, errors, *singles = yield from steps.read(
-        context,
+    return [
         Range(prefix + b"results/", prefix=True, count_only=True),
         Range(prefix + b"files/", prefix=True),
         Range(prefix + b"errors/", prefix=True, limit=1),
         *(Range(prefix + key) for key in (b"job", b"count", b"run", b"driver", b"failure")),
-    )
+    ]
+
+
+def _summary(name: str, group: list[RangeResult]) -> Summary | None:
+    results, files, errors, *singles = group
     job, count, run, driver, failure = (found.kvs[0] if found.kvs else None for found in singles)
     if (definition := decoded(job, Definition)) is None:
         return None

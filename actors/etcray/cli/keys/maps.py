@@ -23,13 +23,11 @@ app.add_typer(map_app, name="map")
 def list_maps(*, at: ClientOptions) -> None:
     """List all jobs, with their progress, durations and errors."""
     from etcray.cli.output import columns
-    from etcray.client.core import steps
     from etcray.client.generated.object_base import run
     from etcray.maps import records
 
     with client_of(at) as client:
-        names = run(client, steps.object_names(client._objects, records.MAPS))
-        jobs = [job for name in names if (job := run(client, records.summarize(client._objects, name)))]
+        jobs = run(client, records.summarize_all(client._objects))
     rows = [
         [
             job.name,

@@ -47,6 +47,8 @@ BATCH_ITEMS_MAX: Final = 100
 """The most items in one transaction."""
 GROUPED_ITEMS_MAX: Final = 1_000
 """The most items in one transaction whose operations are `grouped`."""
+NAMES_PAGE_KEYS: Final = 100
+"""The keys in one read of `object_names`."""
 RETRY_TIMEOUTS: Final = 6
 """A request is retried for this many times the client's timeout."""
 RETRY_PAUSE_SECONDS: Final = 0.05
@@ -322,22 +324,36 @@ def read(context: Context, *ranges: Range) -> Steps[list[RangeResult]]:
     return [as_range(response) for response in answer.responses]
 
 
+def read_groups(context: Context, groups: Sequence[Sequence[Range]]) -> Steps[list[list[RangeResult]]]:
+    """Read each group at one revision, with as many groups in a request as fit."""
+    size = TXN_OPS_MAX // max(map(len, groups), default=1)
+    found: list[list[RangeResult]] = []
+    for start in range(0, len(groups), size):
+        some = groups[start : start + size]
+        results = iter((yield from read(context, *itertools.chain(*some))))
+        found += [list(itertools.islice(results, len(group))) for group in some]
+    return found
+
+
 def get(context: Context, key: bytes) -> Steps[KeyValue | None]:
     return calls.first((yield from send(context, calls.range(key, None, {}))))
 
 
 def object_names(context: Context, folder: bytes) -> Steps[list[str]]:
-    """The names of all objects in the folder that have a key. Takes one read per object."""
+    """The names of all objects in the folder that have a key. Small objects share a read, and each read skips
+    the rest of the object in which the last one ended."""
     found: list[str] = []
     start = folder
     while True:
-        (page,) = yield from read(context, Range(start, prefix_end(folder), limit=1, keys_only=True))
-        if not page.kvs:
+        (page,) = yield from read(
+            context, Range(start, prefix_end(folder), limit=NAMES_PAGE_KEYS, keys_only=True)
+        )
+        parts = [pair.key[len(folder) :].partition(b"/") for pair in page.kvs]
+        found += map(unquote, dict.fromkeys(name for name, slash, _ in parts if name and slash))
+        if not page.more:
             return found
-        name, slash, _ = page.kvs[0].key[len(folder) :].partition(b"/")
-        if name and slash:
-            found.append(unquote(name))
-        start = prefix_end(folder + name + slash) if slash else page.kvs[0].key + b"\0"
+        name, slash, _ = parts[-1]
+        start = prefix_end(folder + name + slash) if slash else page.kvs[-1].key + b"\0"
 
 
 def delete_object(context: Context, prefix: bytes) -> Steps[None]:
