@@ -20,6 +20,7 @@ SOURCES: Final = (
     *(
         "object_base",
         "batching",
+        "results",
         "message",
         "queue",
         "synchronization",

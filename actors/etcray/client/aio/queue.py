@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
-from etcray.client.aio import batching
+from etcray.client.aio import batching, results
 from etcray.client.aio.background import run_to_end
 from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.lease import leave_block
@@ -44,7 +44,7 @@ from etcray.client.objects.queue_states import (
     Event,
     Hold,
 )
-from etcray.client.objects.queue_status import ItemStatus
+from etcray.client.objects.queue_status import ItemStatus, Look
 from etcray.support.durations import Seconds, to_seconds
 from etcray_storage.errors import Code
 
@@ -188,13 +188,14 @@ class AsyncQueue(AsyncHandle, Generic[V]):
     async def status(self, id: str) -> ItemStatus:
         """Whether the item is waiting, running, done, failed, cancelled or unknown. Raises CodecError for
         a result that this handle cannot decode."""
-        return await self._run(queue_status.status(self._context, self._layout, self._codec, id))
+        found = await results.look(self._client, self._layout, Look(id))
+        return queue_status.status_of(self._layout, self._codec, id, found)
 
     async def result(self, id: str, timeout: Seconds | None = None) -> Any:
         """Wait until the item is done, and return its result. Raises ItemFailedError, ItemCancelledError,
         ItemNotFoundError, and ResultTimeoutError after `timeout` seconds."""
-        timeout = to_seconds(timeout)
-        return await self._run(queue_status.result(self._context, self._layout, self._codec, id, timeout))
+        found = await results.wait(self._client, self._layout, id, to_seconds(timeout))
+        return queue_status.result_of(queue_status.status_of(self._layout, self._codec, id, found))
 
     async def cancel(self, id: str) -> bool:
         """Remove a waiting or running item, so that it never commits. Returns whether it is now cancelled,
@@ -359,4 +360,5 @@ class AsyncQueue(AsyncHandle, Generic[V]):
 
     async def delete(self) -> None:
         """Delete the queue with all its items, including those that are being worked on."""
+        self._context.receipts.fresh_puts.clear()
         await self._run(steps.delete_object(self._context, self._layout.prefix))

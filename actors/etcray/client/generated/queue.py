@@ -13,7 +13,7 @@ from etcray.client.core.leases import logger
 from etcray.client.core.requests import Operation, Put
 from etcray.client.core.steps import BATCH_ITEMS_MAX
 from etcray.client.errors import EtcrayError
-from etcray.client.generated import batching
+from etcray.client.generated import batching, results
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.lease import leave_block
 from etcray.client.generated.message import Message
@@ -44,7 +44,7 @@ from etcray.client.objects.queue_states import (
     Event,
     Hold,
 )
-from etcray.client.objects.queue_status import ItemStatus
+from etcray.client.objects.queue_status import ItemStatus, Look
 from etcray.client.sync.background import run_to_end
 from etcray.support.durations import Seconds, to_seconds
 from etcray_storage.errors import Code
@@ -189,13 +189,14 @@ class Queue(Handle, Generic[V]):
     def status(self, id: str) -> ItemStatus:
         """Whether the item is waiting, running, done, failed, cancelled or unknown. Raises CodecError for
         a result that this handle cannot decode."""
-        return self._run(queue_status.status(self._context, self._layout, self._codec, id))
+        found = results.look(self._client, self._layout, Look(id))
+        return queue_status.status_of(self._layout, self._codec, id, found)
 
     def result(self, id: str, timeout: Seconds | None = None) -> Any:
         """Wait until the item is done, and return its result. Raises ItemFailedError, ItemCancelledError,
         ItemNotFoundError, and ResultTimeoutError after `timeout` seconds."""
-        timeout = to_seconds(timeout)
-        return self._run(queue_status.result(self._context, self._layout, self._codec, id, timeout))
+        found = results.wait(self._client, self._layout, id, to_seconds(timeout))
+        return queue_status.result_of(queue_status.status_of(self._layout, self._codec, id, found))
 
     def cancel(self, id: str) -> bool:
         """Remove a waiting or running item, so that it never commits. Returns whether it is now cancelled,
@@ -352,4 +353,5 @@ class Queue(Handle, Generic[V]):
 
     def delete(self) -> None:
         """Delete the queue with all its items, including those that are being worked on."""
+        self._context.receipts.fresh_puts.clear()
         self._run(steps.delete_object(self._context, self._layout.prefix))

@@ -55,12 +55,14 @@ from etcray.client.objects.queue_items import (
     unpacked,
 )
 from etcray.client.objects.queue_settlement import Crashed, after_crash
-from etcray.client.results import KeyValue, OperationResult, PutResult, TxnResult
+from etcray.client.results import KeyValue, OperationResult, PutResult, RangeResult, TxnResult
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code
+from etcray_storage.protocol.own_keys import QUEUES
 
 RECORD_READS_MAX: Final = 25
 """The records in one read. Each may hold a result."""
+FRESH_PUTS_MAX: Final = 4_096
 JOIN_POLL_SECONDS: Final = 0.2
 JOIN_POLLS_MAX: Final = 3
 JOIN_WAIT_SECONDS: Final = 5.0
@@ -96,8 +98,19 @@ def put(
     entries = puts_of(layout, items, due_ns)
     for batch in steps.batches(entries, lambda puts: sum(put.message.ByteSize() for put in puts)):
         puts = [put for entry in batch for put in entry]
-        yield from steps.once(context, layout.prefix, [], steps.grouped(puts, 0))
+        applied = yield from steps.once(context, layout.prefix, [], steps.grouped(puts, 0))
+        if len(items) == 1:
+            note_puts(context, layout, [items[0][0]], applied)
     return []
+
+
+def note_puts(context: Context, layout: Layout, names: Iterable[bytes], applied: steps.Applied) -> None:
+    """Lets a `result` that follows at once start without a read; see `queue_waits`."""
+    fresh, now = context.receipts.fresh_puts, context.clock()
+    if len(fresh) >= FRESH_PUTS_MAX:
+        fresh.clear()
+    for name in names if applied.succeeded and applied.responses is not None else ():
+        fresh[layout.record_key(name)] = name, applied.revision, now
 
 
 def _put_with_ids(
@@ -111,7 +124,9 @@ def _put_with_ids(
         applied = yield from steps.once(context, layout.prefix, [], puts)
         if applied.responses is not None:
             outcomes = zip(items, applied.responses, strict=False)
-            added += (name for name, one in outcomes if not as_txn(one).succeeded)
+            new = [name for name, one in outcomes if not as_txn(one).succeeded]
+            note_puts(context, layout, new, applied)
+            added += new
         freed = []
         for name, pair in (yield from _records_at(context, layout, items.keys() - added, applied.revision)):
             record = record_in(pair)
@@ -418,8 +433,19 @@ def dead_letters(
 
 def stats(context: Context, layout: Layout, name: str) -> Steps[QueueStats]:
     now_ns = context.wall_ns()
-    ready, usual, due, packs, active, first, *counts = yield from steps.read(
-        context,
+    return _stats_of(name, now_ns, (yield from steps.read(context, *_stats_ranges(layout, now_ns))))
+
+
+def stats_of_all(context: Context) -> Steps[list[QueueStats]]:
+    names = yield from steps.object_names(context, QUEUES)
+    now_ns = context.wall_ns()
+    ranges = [_stats_ranges(Layout(steps.object_prefix("queues", name)), now_ns) for name in names]
+    groups = yield from steps.read_groups(context, ranges)
+    return [_stats_of(name, now_ns, group) for name, group in zip(names, groups, strict=True)]
+
+
+def _stats_ranges(layout: Layout, now_ns: int) -> list[Range]:
+    return [
         Range(layout.ready, prefix=True, limit=1, keys_only=True),
         Range(layout.ready + level_of(stamp(now_ns)), prefix_end(layout.ready), limit=1, keys_only=True),
         Range(layout.scheduled, layout.scheduled + stamp(now_ns + 1), limit=1, keys_only=True),
@@ -427,7 +453,11 @@ def stats(context: Context, layout: Layout, name: str) -> Steps[QueueStats]:
         Range(layout.active, prefix=True, keys_only=True),
         Range(layout.active, prefix=True, limit=1, sort="mod"),
         *(Range(p, prefix=True, count_only=True) for p in (layout.scheduled, layout.dead, layout.consumers)),
-    )
+    ]
+
+
+def _stats_of(name: str, now_ns: int, group: list[RangeResult]) -> QueueStats:
+    ready, usual, due, packs, active, first, *counts = group
     scheduled, dead, consumers = (found.count for found in counts)
     since = [due_ns_of(name_in(pair.key)) for pair in (*ready, *usual, *due)]
     oldest = max(0.0, (now_ns - min(since)) / SECOND_NS) if since else None

@@ -1,15 +1,20 @@
 # etcray: pure
-"""The status, the result and the cancellation of one item.
+"""The status and the cancellation of single items. `queue_waits` waits for their results.
 
 A claim writes no record. So an unfinished item is looked for among the queue's keys, at one revision, and
 its status is right whichever consumer has moved it. A cancellation deletes the item's key, and thereby
 fences a running consumer as the loss of its lease would.
+
+An item's name and its record tell its key, unless it is running, or release 0.3 has postponed it. Only then
+are other items' keys listed, once for all the items of a look.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain, islice
 from typing import Any, Final, Literal, NamedTuple
 
 from msgspec.structs import replace
@@ -17,7 +22,7 @@ from msgspec.structs import replace
 from etcray.client.compare import ModRevision
 from etcray.client.core import calls, expiry, steps
 from etcray.client.core.requests import Delete, Operation, Put, Range, TxnParts
-from etcray.client.core.steps import BATCH_ITEMS_MAX, Context, Steps, Wait, when
+from etcray.client.core.steps import BATCH_ITEMS_MAX, Context, Steps, when
 from etcray.client.errors import AccessDeniedError, CompactedError, ExhaustedError, NotFoundError
 from etcray.client.objects import codecs, queue_calls
 from etcray.client.objects.errors import (
@@ -40,6 +45,7 @@ from etcray.client.objects.queue_items import (
     escaped,
     has_id,
     holds,
+    id_of,
     is_name,
     item_in,
     name_in,
@@ -57,9 +63,8 @@ State = Literal["waiting", "running", "done", "failed", "cancelled", "unknown"]
 PAGE_KEYS: Final = 10_000
 LOOKS_MAX: Final = 1_000
 """The most times that one call starts again, because the item has moved or a revision was compacted."""
-POLL_SECONDS_FIRST: Final = 0.5
-POLL_SECONDS_MAX: Final = 5.0
-"""A waiter looks for the item this often, for the ends that write no record."""
+LOOK_ITEMS_MAX: Final = 25
+"""The items of one look. Each takes up to five of a transaction's operations, and may have a large value."""
 _ENDED: Final = "done", "cancelled"
 
 
@@ -80,107 +85,190 @@ class ItemStatus:
     """None unless the item is done, and has a result."""
 
 
-class _Found(NamedTuple):
+class Found(NamedTuple):
     revision: int
     name: bytes = b""
     stored: KeyValue | None = None
     """The pair of the record."""
+    state: str = ""
+    """That of the record."""
     pair: KeyValue | None = None
     """The pair of the item, or of its pack."""
 
     @property
-    def record(self) -> Record | None:
-        return None if self.stored is None else record_in(self.stored)
-
-    @property
     def has_ended(self) -> bool:
         """Whether the item has left the queue for good, which a dead letter has not."""
-        return (record := self.record) is not None and record.state in _ENDED
+        return self.state in _ENDED
 
 
-def _read_record(context: Context, layout: Layout, item_id: str) -> Steps[_Found]:
-    found = yield from steps.send(context, calls.range(layout.records + escaped(item_id), None, {}))
-    stored = calls.first(found)
-    if stored is None or (yield from expiry.is_overdue(context, stored)):
-        return _Found(found.revision, item_id.encode() if is_name(item_id.encode()) else b"")
-    return _Found(found.revision, record_in(stored).name.encode(), stored)
+def from_record(stored: KeyValue, revision: int) -> Found:
+    record = record_in(stored)
+    return Found(revision, record.name.encode(), stored, record.state)
 
 
-def _find(context: Context, layout: Layout, item_id: str) -> Steps[_Found]:
-    for _ in range(LOOKS_MAX):
-        found = yield from _read_record(context, layout, item_id)
-        if not found.name or found.has_ended:
-            return found
-        with suppress(CompactedError):
-            return (yield from _locate(context, layout, found))
-    raise _too_busy(item_id)
-
-
-def _locate(context: Context, layout: Layout, found: _Found) -> Steps[_Found]:
-    """Add the item's pair, or the record that it shares."""
-    name, revision, record = found.name, found.revision, found.record
-    put_at = due_ns_of(name)
-
-    def near(prefix: bytes, span: int, *, keys_only: bool) -> Range:
-        first, end = prefix + stamp(max(0, put_at - span)), prefix + stamp(put_at + 1)
-        return Range(first, end, keys_only=keys_only, revision=revision)
-
-    *own, shared, packed, active = yield from steps.read(
-        context,
-        *(Range(key, revision=revision) for key in (layout.ready + name, layout.dead + name)),
-        Range(layout.waiting_key(name, (record and record.due_ns) or put_at), revision=revision),
-        near(layout.shared_records, SHARING_SPAN_NS, keys_only=False),
-        near(layout.packs, BATCH_ITEMS_MAX, keys_only=True),
-        Range(layout.active, prefix=True, keys_only=True, revision=revision),
-    )
-    for one in own:
-        if one.kvs:
-            return found._replace(pair=one.kvs[0])
-    for stored in shared:
-        if record_in(stored).bit_of(name):
-            return found._replace(stored=None if (yield from expiry.is_overdue(context, stored)) else stored)
-    keys = [*(layout.ready + name_in(pair.key) for pair in packed), *(pair.key for pair in active)]
-    key = next((key for key in keys if holds(key, name)), None)
-    if key is None and (key := (yield from _search_delayed(context, layout, name, revision))) is None:
-        return found
-    return found._replace(
-        pair=calls.first((yield from steps.read(context, Range(key, revision=revision)))[0])
-    )
-
-
-def _search_delayed(context: Context, layout: Layout, name: bytes, revision: int) -> Steps[bytes | None]:
-    """The last resort, for an item whose due time is in no record."""
-    start, end = layout.scheduled, prefix_end(layout.scheduled)
-    while True:
-        wanted = Range(start, end, limit=PAGE_KEYS, keys_only=True, revision=revision)
-        (page,) = yield from steps.read(context, wanted)
-        key = next((pair.key for pair in page if holds(pair.key, name)), None)
-        if key is not None or not page.more:
-            return key
-        start = page.kvs[-1].key + b"\0"
-
-
-def _settled_find(context: Context, layout: Layout, item_id: str) -> Steps[_Found]:
-    """Does what the item's consumer has left undone, if this user may: there may be no other consumer."""
-    found = yield from _find(context, layout, item_id)
-    with suppress(AccessDeniedError, ExhaustedError):
-        if found.pair is not None and found.pair.key.startswith(layout.active):
-            holder = found.pair.key[len(layout.active) :].partition(b"/")[0]
-            if (yield from steps.get(context, layout.consumers + holder)) is None:
-                yield from queue_calls.recover(context, layout)
-                return (yield from _find(context, layout, item_id))
-        elif found.pair is None and found.stored is not None and not record_in(found.stored).state:
-            if not has_id(found.name):  # the record has told a due time, and no more
-                return found._replace(stored=None)
-            # Its consumer does not know records. Without an end, this one would never expire.
-            done = layout.put_record(found.name, Record(found.name.decode(), "done"), Policy().result_ttl_ms)
-            yield from steps.commit(
-                context, when(ModRevision(found.stored.key) == found.stored.mod_revision).then(done)
-            )
+def _read_records(context: Context, layout: Layout, ids: Sequence[str]) -> Steps[list[Found]]:
+    found = []
+    answers = yield from steps.read(context, *(Range(layout.records + escaped(one)) for one in ids))
+    for item_id, answer in zip(ids, answers, strict=True):
+        stored = calls.first(answer)
+        if stored is None or (yield from expiry.is_overdue(context, stored)):
+            found.append(Found(answer.revision, item_id.encode() if is_name(item_id.encode()) else b""))
+        else:
+            found.append(from_record(stored, answer.revision))
     return found
 
 
-def _status_of(layout: Layout, codec: codecs.Codec | None, item_id: str, found: _Found) -> ItemStatus:
+def _find_all(
+    context: Context, layout: Layout, ids: Sequence[str], wants_key: Callable[[Found], bool], since: int = 0
+) -> Steps[list[Found]]:
+    for _ in range(LOOKS_MAX):
+        found = yield from _read_records(context, layout, ids)
+        sought = {
+            at: one for at, one in enumerate(found) if one.name and not one.has_ended and wants_key(one)
+        }
+        with suppress(CompactedError):
+            located = (yield from _locate(context, layout, sought, since)) if sought else {}
+            return [located.get(at, one) for at, one in enumerate(found)]
+    raise _too_busy(ids[0])
+
+
+def _find(context: Context, layout: Layout, item_id: str) -> Steps[Found]:
+    return (yield from _find_all(context, layout, [item_id], lambda _: True))[0]
+
+
+def _own_ranges(layout: Layout, found: Found) -> list[Range]:
+    """Where an item can be that is not running. One with an id is in no pack, and shares no record."""
+    name, put_at = found.name, due_ns_of(found.name)
+    due_ns = (found.stored and record_in(found.stored).due_ns) or put_at
+    keys = layout.ready + name, layout.dead + name, layout.waiting_key(name, due_ns)
+    ranges = [Range(key, revision=found.revision) for key in keys]
+    if has_id(name):
+        return ranges
+    for prefix, span in ((layout.shared_records, SHARING_SPAN_NS), (layout.packs, BATCH_ITEMS_MAX)):
+        first, end = prefix + stamp(max(0, put_at - span)), prefix + stamp(put_at + 1)
+        ranges.append(Range(first, end, revision=found.revision))
+    return ranges
+
+
+def _locate(
+    context: Context, layout: Layout, sought: dict[int, Found], since: int
+) -> Steps[dict[int, Found]]:
+    """Add each item's pair, or the record that it shares. All were read at one revision."""
+    revision = next(iter(sought.values())).revision
+    ranges = {at: _own_ranges(layout, one) for at, one in sought.items()}
+    answers = iter((yield from steps.read(context, *chain(*ranges.values()))))
+    located: dict[int, Found] = {}
+    keys: dict[bytes, bytes] = {}
+    for at, one in sought.items():
+        for pair in chain(*[*islice(answers, len(ranges[at]))]):
+            if pair.key.startswith(layout.packs):
+                keys |= _keys_of([one.name], [layout.ready + name_in(pair.key)])
+            elif not pair.key.startswith(layout.records):
+                located.setdefault(at, one._replace(pair=pair))
+            elif at not in located and record_in(pair).bit_of(one.name):
+                is_overdue = yield from expiry.is_overdue(context, pair)
+                located[at] = (
+                    Found(revision, one.name) if is_overdue else Found(revision, one.name, pair, "done")
+                )
+    left = {at: one for at, one in sought.items() if at not in located}
+    if names := {one.name for one in left.values()} - keys.keys():
+        since = min(max(since, one.stored.mod_revision if one.stored else 0) for one in left.values())
+        keys |= yield from _search(context, layout, names, since, revision)
+    if wanted := sorted({*keys.values()}):
+        answers = iter((yield from steps.read(context, *(Range(key, revision=revision) for key in wanted))))
+        pairs = {pair.key: pair for pair in chain(*answers)}
+        located |= {at: one._replace(pair=pairs.get(keys.get(one.name, b""))) for at, one in left.items()}
+    return located
+
+
+def _keys_of(names: Collection[bytes], keys: Iterable[bytes]) -> dict[bytes, bytes]:
+    """For each name, the one of these keys that holds its item."""
+    found = {}
+    for key in keys:
+        if count_in(key) > 1:
+            found |= {name: key for name in names if holds(key, name)}
+        elif (name := name_in(key)) in names:
+            found[name] = key
+    return found
+
+
+def _search(
+    context: Context, layout: Layout, names: set[bytes], since: int, revision: int
+) -> Steps[dict[bytes, bytes]]:
+    """The keys of items that are not in their own places. Those claimed from `since` on are listed first."""
+    keys: dict[bytes, bytes] = {}
+    for first in sorted({since, 0}, reverse=True):
+        running = Range(layout.active, prefix=True, keys_only=True, revision=revision, min_mod_revision=first)
+        (active,) = yield from steps.read(context, running)
+        keys |= _keys_of(names, (pair.key for pair in active))
+        if len(keys) == len(names):
+            return keys
+    return keys | (yield from _search_delayed(context, layout, names - keys.keys(), revision))
+
+
+def _search_delayed(
+    context: Context, layout: Layout, names: set[bytes], revision: int
+) -> Steps[dict[bytes, bytes]]:
+    """The last resort, for items whose due time is in no record."""
+    start, end = layout.scheduled, prefix_end(layout.scheduled)
+    keys: dict[bytes, bytes] = {}
+    while True:
+        wanted = Range(start, end, limit=PAGE_KEYS, keys_only=True, revision=revision)
+        (page,) = yield from steps.read(context, wanted)
+        keys |= _keys_of(names, (pair.key for pair in page))
+        if len(keys) == len(names) or not page.more:
+            return keys
+        start = page.kvs[-1].key + b"\0"
+
+
+class Look(NamedTuple):
+    """A question about one item."""
+
+    id: str
+    is_brief: bool = False
+    """Whether it is enough to learn from the record that an item with an id is unfinished."""
+
+
+def look_all(context: Context, layout: Layout, looks: Sequence[Look], since: int = 0) -> Steps[list[Found]]:
+    """Does what the items' consumers have left undone, if this user may: there may be no other consumer. The
+    items were probably not running before the revision `since`."""
+    ids = [one.id for one in looks]
+    brief = {*ids} - {one.id for one in looks if not one.is_brief}
+
+    def wants_key(one: Found) -> bool:
+        return bool(one.state) or not has_id(one.name) or id_of(one.name) not in brief
+
+    found = yield from _find_all(context, layout, ids, wants_key, since)
+    held = (one.pair.key for one in found if one.pair and one.pair.key.startswith(layout.active))
+    holders = sorted({key[len(layout.active) :].partition(b"/")[0] for key in held})
+    with suppress(AccessDeniedError, ExhaustedError):
+        registrations = [Range(layout.consumers + holder, count_only=True) for holder in holders]
+        if holders and not all(one.count for one in (yield from steps.read(context, *registrations))):
+            yield from queue_calls.recover(context, layout)
+            found = yield from _find_all(context, layout, ids, wants_key, since)
+    for at, one in enumerate(found):
+        if one.pair is None and one.stored is not None and not one.state and wants_key(one):
+            found[at] = yield from _end_record(context, layout, one, one.stored)
+    return found
+
+
+def _end_record(context: Context, layout: Layout, found: Found, stored: KeyValue) -> Steps[Found]:
+    """For an item that has left the queue, although its record is unfinished."""
+    if not has_id(found.name):  # the record has told a due time, and no more
+        return found._replace(stored=None)
+    # Its consumer does not know records. Without an end, this one would never expire.
+    done = layout.put_record(found.name, Record(found.name.decode(), "done"), Policy().result_ttl_ms)
+    with suppress(AccessDeniedError, ExhaustedError):
+        yield from steps.commit(context, when(ModRevision(stored.key) == stored.mod_revision).then(done))
+    return found._replace(state="done")
+
+
+def look(context: Context, layout: Layout, one: Look) -> Steps[Found]:
+    return (yield from look_all(context, layout, [one]))[0]
+
+
+def status_of(layout: Layout, codec: codecs.Codec | None, item_id: str, found: Found) -> ItemStatus:
+    """Without a codec, the result is an `Item`."""
     due_at = due_ns_of(found.name) / SECOND_NS
     if found.pair is not None:
         key, item = found.pair.key, item_in(found.pair) or Item(error="the value of its key is not an item")
@@ -202,43 +290,18 @@ def _status_of(layout: Layout, codec: codecs.Codec | None, item_id: str, found: 
 
 
 def status(context: Context, layout: Layout, codec: codecs.Codec | None, item_id: str) -> Steps[ItemStatus]:
-    """Without a codec, the result is an `Item`."""
-    return _status_of(layout, codec, item_id, (yield from _settled_find(context, layout, item_id)))
+    return status_of(layout, codec, item_id, (yield from look(context, layout, Look(item_id))))
 
 
 def inspect(context: Context, layout: Layout, item_id: str) -> Steps[tuple[ItemStatus, Item | None]]:
     """The status as without a codec, and the item while the queue holds it."""
-    found = yield from _settled_find(context, layout, item_id)
+    found = yield from look(context, layout, Look(item_id))
     item = None if found.pair is None else item_in(found.pair)
     held = dict(unpacked(found.pair.key, item)) if found.pair and item else {}
-    return _status_of(layout, None, item_id, found), held.get(found.name)
+    return status_of(layout, None, item_id, found), held.get(found.name)
 
 
-def result(
-    context: Context, layout: Layout, codec: codecs.Codec, item_id: str, timeout: float | None
-) -> Steps[Any]:
-    """The usual wait is one read and one watch of the record."""
-    deadline, pause = context.deadline(timeout), POLL_SECONDS_FIRST
-    found = yield from _read_record(context, layout, item_id)
-    is_unfinished = (
-        found.stored is not None and not record_in(found.stored).state and context.clock() < deadline
-    )
-    while True:
-        if is_unfinished:
-            seconds, pause = min(pause, deadline - context.clock()), min(2 * pause, POLL_SECONDS_MAX)
-            events = yield Wait(layout.records + escaped(item_id), None, found.revision, max(0.0, seconds))
-            found = found._replace(
-                stored=events[0].kv if events and not events[0].is_delete else None, pair=None
-            )
-        if not found.has_ended:
-            found = yield from _settled_find(context, layout, item_id)
-        now = _status_of(layout, codec, item_id, found)
-        is_unfinished = now.state in ("waiting", "running")
-        if not is_unfinished or context.clock() >= deadline:
-            return _result_of(now)
-
-
-def _result_of(now: ItemStatus) -> Any:
+def result_of(now: ItemStatus) -> Any:
     what = f"item {now.id!r}"
     match now.state:
         case "done":
@@ -258,11 +321,11 @@ def _result_of(now: ItemStatus) -> Any:
 def cancel(context: Context, layout: Layout, item_id: str, policy: Policy) -> Steps[bool]:
     unanswered = b""
     for _ in range(LOOKS_MAX):
-        _, name, stored, pair = yield from _find(context, layout, item_id)
+        _, name, _, state, pair = yield from _find(context, layout, item_id)
         if unanswered and name and name != unanswered:  # a put has taken the id that this call has freed
             return True
         if pair is None or pair.key.startswith(layout.dead):
-            return stored is not None and record_in(stored).state == "cancelled"
+            return state == "cancelled"
         item = item_in(pair)
         if item is None or count_in(pair.key) == 1:
             item = item or Item()
@@ -282,8 +345,9 @@ def cancel(context: Context, layout: Layout, item_id: str, policy: Policy) -> St
 
 def discard(context: Context, layout: Layout, item_id: str) -> Steps[bool]:
     """Deletes without a receipt, so that it works when the store is full."""
+    context.receipts.fresh_puts.pop(layout.records + escaped(item_id), None)
     for _ in range(LOOKS_MAX):
-        found = yield from _settled_find(context, layout, item_id)
+        found = yield from look(context, layout, Look(item_id))
         if found.stored is None or found.pair is not None:
             return found.pair is None
         stored, record = found.stored, record_in(found.stored)
@@ -303,6 +367,7 @@ def discard(context: Context, layout: Layout, item_id: str) -> Steps[bool]:
 def discard_all(context: Context, layout: Layout) -> Steps[None]:
     """One pass of deletes, which also works when the store is full. A record that has changed since it was
     read stays: it may be that of a new item."""
+    context.receipts.fresh_puts.clear()
     start, end = layout.records, prefix_end(layout.records)
     while True:
         (page,) = yield from steps.read(context, Range(start, end, limit=BATCH_ITEMS_MAX))
