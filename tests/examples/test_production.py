@@ -18,6 +18,7 @@ from etcray.protocol.conditions import Condition, is_healthy
 from etcray_bench import failures
 from tests.examples.blocks import example
 from tests.examples.machine import SECONDS_MAX, Machine
+from tests.health.first_lines import first_lines
 from tests.waiting import wait_for
 
 CONFIG = "lib/etcray/config"
@@ -188,6 +189,13 @@ class Site(ExitStack):
         )
 
 
+def check_advice_without_head(printed):
+    lines = first_lines(printed)
+    assert lines.state.startswith("still serves at https://10.0.0.2:2379"), printed
+    assert "10.0.0.1" in lines.cause, printed
+    assert lines.step.endswith("Leave the other machines running"), printed
+
+
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not on PATH")
 def test_systemd_accepts_the_units(tmp_path):
     for name, unit in UNITS.items():
@@ -217,7 +225,13 @@ def test_three_hosts_serve_without_the_head_and_restore_after_the_loss_of_all_di
         site.wait_until_healthy()
         before = site.processes()
         with site.dropping(around(1)):
-            time.sleep(CUT_SECONDS)
+            ends = time.monotonic() + CUT_SECONDS
+            time.sleep(CUT_SECONDS / 2)
+            check_advice_without_head(other.run("etcray status 2>/dev/null"))
+            inside = first_lines(head.run("! etcray status 2>/dev/null"))
+            assert inside.state == "does not serve here, because no quorum answers"
+            assert "the others may still serve" in inside.step
+            time.sleep(max(0.0, ends - time.monotonic()))
             other.retry("etcray del /absent --endpoints https://10.0.0.2:2379")
         head.retry("etcray del /absent --endpoints https://10.0.0.1:2379")
         site.wait_until_healthy()
@@ -232,7 +246,8 @@ def test_three_hosts_serve_without_the_head_and_restore_after_the_loss_of_all_di
         site.stop(1, "etcray")
         site.cut_power(1)
         other.retry('etcray put /app/greeting again --user "app:app\'s"')
-        printed = other.run("etcray status --require healthy || echo exit $?")
+        printed = other.run("etcray status --require healthy 2>/dev/null || echo exit $?")
+        check_advice_without_head(printed)
         assert "SupervisorDown" in printed
         assert printed.endswith("exit 4\n")
         other.retry("etcray backup --check /var/backups/etcray | grep 'revisions 1 to [3-9]'")
