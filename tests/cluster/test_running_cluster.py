@@ -130,6 +130,8 @@ def test_history_status_names_revisions_source_and_prefixes(cluster: Cluster, pr
     assert sum(one["bytes"] for one in report["prefixes"]) > 0
     lines = run("", "history", "status", "--name", cluster.name)[1].partition("space by prefix, estimated")[2]
     assert "%  " in lines
+    [space] = ask(cluster, "/cluster/history-space")
+    assert sum(one["bytes"] for one in space["prefixes"]) > 0
 
 
 def ask(cluster: Cluster, path: str, body: object = None) -> list[Any]:

@@ -257,6 +257,9 @@ class ServiceChannel:
     async def status(self) -> bytes:
         return encode(await asyncio.to_thread(self._service.status))
 
+    async def space(self) -> bytes:
+        return encode(await asyncio.to_thread(self._service.space))
+
     async def note_requests(self, note: bytes) -> None:
         if self.is_dead:
             raise HistoryUnreachableError("it is dead")

@@ -61,6 +61,8 @@ DESCRIPTIONS = {
     "/cluster": "[Cluster status and recent events](../http-api.md#cluster-status).",
     "/cluster/status": "[Cluster status that needs no supervisor](../http-api.md#cluster-status).",
     "/cluster/source": "[Whether this cluster follows an etcd, and its lag](../http-api.md#cluster-status).",
+    "/cluster/history-space": "Estimate which prefixes take the history's space, as `etcray history status` "
+    "does. Requires the role root.",
     "/cluster/changes": "[Change the membership](../http-api.md#membership-changes).",
 }
 """Add a line here for each new route."""

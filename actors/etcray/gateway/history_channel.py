@@ -68,6 +68,9 @@ class LinkedHistory:
     async def status(self) -> bytes:
         return await self._run(partial(self._call, Kind.STATUS, b""))
 
+    async def space(self) -> bytes:
+        return await self._run(partial(self._call, Kind.HISTORY_SPACE, b""))
+
     def retire(self) -> None:
         """Close the link once running calls have ended, or fail them if this copy stops answering. Ray would
         fail calls to a lost machine only after it has declared the node dead."""

@@ -72,6 +72,9 @@ class HistoryCopies:
                 return max(statuses, key=_is_working)
         return await self._call(lambda link: link.status())
 
+    async def space(self) -> bytes:
+        return await self._links[self._active].space()
+
     def _relink(self) -> None:
         before, self._links = self._links, {}
         for handle in (self._active, *self._names):

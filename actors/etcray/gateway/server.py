@@ -145,6 +145,7 @@ class GatewayServer:
         routes.add("GET", "/cluster", cluster.show)
         routes.add("GET", "/cluster/status", self._status.handle)
         routes.add("GET", "/cluster/source", self._status.handle_source)
+        routes.add("GET", "/cluster/history-space", self._status.handle_space)
         routes.add("POST", "/cluster/changes", cluster.change)
 
     def _add_monitoring(self, routes: HttpRoutes) -> None:

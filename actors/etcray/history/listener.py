@@ -40,6 +40,7 @@ class HistoryCalls:
             Kind.CANCEL_QUERY: lambda query_id: api.encode(service.cancel(query_id.decode())),
             Kind.NOTE_REQUESTS: self._note_requests,
             Kind.HISTORY_PEER: service.answer_peer,
+            Kind.HISTORY_SPACE: lambda _: api.encode(service.space()),
             Kind.STATUS: lambda _: self.status(),
         }
 

@@ -33,11 +33,13 @@ class Listed(msgspec.Struct, frozen=True, kw_only=True):
     ray_address: str = ""
 
 
-def clusters(address: str | None, warn: Callable[[str], None]) -> list[Listed]:
+def clusters(
+    address: str | None, warn: Callable[[str], None], ask_gateway: Callable[[str], ClusterStatus | None]
+) -> list[Listed]:
     """The running clusters, sorted by name. Raises RayError if the Ray at `address` cannot be joined; without
-    an address, an unreachable Ray only causes a warning."""
-    found: dict[tuple[str, str], Listed] = {}
-    for ray in _joined(address, warn, with_own=True):
+    an address, an unreachable Ray only causes a warning. `ask_gateway` gets a cluster's name."""
+    found = _in_own_rays(ask_gateway) if address is None else {}
+    for ray in _joined(address, warn, with_own=True, without={ray for _, ray in found}):
         actors = {name: ray_runtime.find_actor(supervisor_actor_name(name)) for name in finding.names()}
         asked = {name: actor.status.remote() for name, actor in actors.items() if actor is not None}
         answers = ray_runtime.outcomes(asked, ANSWER_SECONDS)
@@ -53,6 +55,18 @@ def clusters(address: str | None, warn: Callable[[str], None]) -> list[Listed]:
         if record.name not in known and (listed := _outside_ray(record)) is not None:
             found[record.name, ""] = listed
     return [found[key] for key in sorted(found)]
+
+
+def _in_own_rays(ask_gateway: Callable[[str], ClusterStatus | None]) -> dict[tuple[str, str], Listed]:
+    """The clusters of those Rays that need not be joined, by name and Ray. This machine has a record of every
+    cluster in a Ray that etcray started, so it is enough that all their gateways answer."""
+    records = [record for record in run_file.read_all() if finding.may_run(record)]
+    found: dict[tuple[str, str], Listed] = {}
+    for ray in {record.ray_address for record in records if record.ray_directory}:
+        statuses = [ask_gateway(record.name) for record in records if record.ray_address == ray]
+        if None not in statuses:
+            found |= {(status.name, ray): _listed(status, ray) for status in statuses if status is not None}
+    return found
 
 
 def _listed(status: ClusterStatus, ray: str) -> Listed:
@@ -149,9 +163,11 @@ def only_target(running: Set[str], stored: Set[str]) -> str:
     return next(iter(names), DEFAULT_NAME)
 
 
-def _joined(address: str | None, warn: Callable[[str], None], *, with_own: bool) -> Iterator[str]:
+def _joined(
+    address: str | None, warn: Callable[[str], None], *, with_own: bool, without: Set[str] = frozenset()
+) -> Iterator[str]:
     """Connects to each known Ray in turn, and yields its address. `with_own` includes the Ray instances that
-    etcray started."""
+    etcray started. The addresses in `without` are skipped."""
     records = [record for record in run_file.read_all() if finding.may_run(record)]
     tokens = {record.ray_address: record.token_path for record in records}
     if address is not None:
@@ -162,7 +178,7 @@ def _joined(address: str | None, warn: Callable[[str], None], *, with_own: bool)
     else:
         places = [record.ray_address for record in records if with_own or not record.ray_directory]
         places += [ray_connection.started_here()]
-    for place in filter(None, dict.fromkeys(places)):
+    for place in [one for one in dict.fromkeys(places) if one and one not in without]:
         try:
             session = ray_connection.join(place, tokens.get(place, ""))
         except RayError as error:

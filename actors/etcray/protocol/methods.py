@@ -38,7 +38,8 @@ class Kind(IntEnum):
     CANCEL_QUERY = 33
     NOTE_REQUESTS = 34
     HISTORY_PEER = 35
-    """QUERY to HISTORY_PEER, STATUS and PIECE are the calls of the history; see `history.listener`."""
+    HISTORY_SPACE = 36
+    """QUERY to HISTORY_SPACE, STATUS and PIECE are the calls of the history; see `history.listener`."""
     STREAM_CHUNK = 31
     """A chunk of a snapshot stream."""
     RELAY = 40

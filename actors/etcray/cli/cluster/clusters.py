@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 import typer
 
+from etcray.cli.cluster import shortcut
 from etcray.cli.cluster.screen import ENDPOINTS_SHOWN
 from etcray.cli.options import OutputOptions, Running
 from etcray.cli.output import columns
@@ -27,7 +28,7 @@ def list_clusters(address: str | None, at: OutputOptions) -> None:
     """Raises RayError."""
     warnings: list[str] = []
     with redirect_stdout(sys.stderr):
-        found = listing.clusters(address, warnings.append)
+        found = listing.clusters(address, warnings.append, shortcut.status_of)
     for warning in warnings:
         typer.echo(warning, err=True)
     rows = [

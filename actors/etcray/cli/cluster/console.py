@@ -8,6 +8,7 @@ import sys
 import webbrowser
 from typing import Final
 
+from etcray.cli.cluster import shortcut
 from etcray.cli.options import Running
 from etcray.client.core.retry import parse_endpoints
 from etcray.errors import ClusterNotFoundError, NotReadyError, OptionsError
@@ -32,11 +33,13 @@ def endpoints_of(at: Running) -> str:
     record = run_file.read(at.name) if at.address is None else None
     if record is not None and record.launcher_lives and record.endpoints:
         return ",".join(record.endpoints)
-    with at.connected() as cluster:
-        endpoints = cluster.status().endpoints
-    if not endpoints:
+    status = shortcut.status_of(at.name) if at.address is None else None
+    if status is None:
+        with at.connected() as cluster:
+            status = cluster.status()
+    if not status.endpoints:
         raise NotReadyError(f"no gateway of cluster {at.name} is serving")
-    return ",".join(endpoints)
+    return ",".join(status.endpoints)
 
 
 def find_console(endpoints: str, *, is_secure: bool) -> str:

@@ -89,8 +89,11 @@ def _table(queues: list[QueueStats]) -> list[str]:
 @queue_app.command(name="ls")
 def list_queues(*, at: ClientOptions) -> None:
     """List all queues, with their numbers of ready, delayed, active and dead items."""
+    from etcray.client.generated.object_base import run
+    from etcray.client.objects import queue_calls
+
     with client_of(at) as client:
-        queues = [client.queue(name).stats() for name in client.queues()]
+        queues = run(client, queue_calls.stats_of_all(client._objects))
     at.answer({"queues": [asdict(one) for one in queues]}, _table(queues))
 
 

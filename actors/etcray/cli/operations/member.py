@@ -14,6 +14,7 @@ from etcray.cli.options import Running, Target, duration_option
 from etcray_storage.protocol.types import MemberId
 
 if TYPE_CHECKING:
+    from etcray.client import Client
     from etcray.cluster import Cluster, Teller
     from etcray.protocol.status import ClusterStatus, MemberReport
 
@@ -67,7 +68,16 @@ def move_leader(to: Member, *, at: MemberChangeOptions) -> None:
 @member_app.command(name="list")
 def list_members(*, at: Running) -> None:
     """List the members."""
-    _show(at, lambda cluster: cluster.status())
+    from etcray.cli.cluster import shortcut
+
+    def with_urls(status: ClusterStatus, client: Client) -> tuple[ClusterStatus, ClientUrls]:
+        listed = {MemberId(one.id): one.client_urls for one in client.members() if one.client_urls}
+        return status, {member.id: member.client_urls for member in status.members} | listed
+
+    if (found := shortcut.ask(at, with_urls)) is None:
+        _show(at, lambda cluster: None)
+    else:
+        _print(at, *found)
 
 
 @member_app.command()
@@ -157,12 +167,16 @@ def restart(
 
 def _show(at: Running, change: Callable[[Cluster], object]) -> None:
     """Apply `change`, then print the members."""
-    from etcray.cli.output import columns
-
     with at.connected() as cluster:
         change(cluster)
         status = cluster.status()
         urls = cluster.client_urls(status)
+    _print(at, status, urls)
+
+
+def _print(at: Running, status: ClusterStatus, urls: ClientUrls) -> None:
+    from etcray.cli.output import columns
+
     members = sorted(status.members, key=lambda member: member.id)
     at.answer(
         {"name": status.name, "members": [_as_json(status, member, urls) for member in members]},

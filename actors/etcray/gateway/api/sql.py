@@ -88,6 +88,9 @@ class HistoryChannel(Protocol):
     async def status(self) -> bytes:
         """Return an encoded `protocol.history.HistoryStatus`."""
 
+    async def space(self) -> bytes:
+        """Return the active copy's encoded `protocol.history.SpaceReply`."""
+
 
 class _Body(msgspec.Struct, forbid_unknown_fields=True):
     query: str

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from etcray.gateway.api.sql import HistoryUnreachableError, SqlApi
-from etcray.gateway.http.messages import HttpRequest, HttpResponse, json_response
+from etcray.gateway.http.messages import HttpRequest, HttpResponse, error_response, json_response
 from etcray.gateway.metrics.pages import MetricsPages
 from etcray.gateway.operations.feed import Feed
 from etcray.gateway.operations.overview import FOR_OPERATORS
@@ -21,6 +21,7 @@ from etcray.protocol import history
 from etcray.protocol.conditions import Condition
 from etcray.protocol.gateway_view import GatewayView
 from etcray.protocol.status import as_json
+from etcray.support.release import VERSION
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.protocol.commands import By, PermissionCheck, ReadKind, Right, encode_auth
@@ -29,6 +30,7 @@ ANSWER_SECONDS: Final = 2.5
 """The timeout for the members and the history, which are asked at the same time."""
 HEAD_START_SECONDS: Final = 0.5
 """How long only the supervisor is asked for the conditions. `etcray status` waits less than 4 s in all."""
+SPACE_SECONDS: Final = 10.0
 GAP_SECONDS_MAX: Final = 120.0
 """A gateway checks conditions only on request. After a longer pause, their start times are reset."""
 
@@ -61,6 +63,23 @@ class StatusApi:
         seen = await self._history() if has_source else None
         follow = seen.follow if isinstance(seen, history.HistoryStatus) else None
         return json_response(200, {"is_copy": has_source, "follow": follow})
+
+    async def handle_space(self, request: HttpRequest) -> HttpResponse:
+        """GET /cluster/history-space: the prefixes that take the history's space. Only for root, because they
+        are parts of keys."""
+        await self._context.may(await self._context.caller_of(request), Right.ADMIN)
+        if not self._sql.is_kept:
+            return error_response(501, "unavailable", self._sql.why_absent)
+        status = await self._feed.supervised()
+        if status is None or status.history is None or self._sql.channel is None:
+            return error_response(503, "unavailable", "the history or the supervisor does not answer")
+        if status.history.version != VERSION:  # an older one would drop the connection, with its queries
+            return error_response(503, "unavailable", "the history runs another version than this gateway")
+        try:
+            async with asyncio.timeout(SPACE_SECONDS):
+                return json_response(200, history.decode_space_reply(await self._sql.channel.space()))
+        except (HistoryUnreachableError, TimeoutError):
+            return error_response(503, "unavailable", "the history does not answer")
 
     async def conditions(self) -> Sequence[Condition]:
         """The supervisor's conditions, or else this gateway's. Anybody may cause this call, so concurrent
