@@ -100,6 +100,8 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Recorded:
         "etcray.cluster.Cluster.connect",
         lambda name, address: recorded.asked.append((name, address)) or recorded,
     )
+    monkeypatch.setattr("etcray.runtime.ray_connection.check_reachable", lambda _address: None)
+    monkeypatch.setattr("etcray.cli.cluster.through_ray._needs_child", lambda: False)
     return recorded
 
 

@@ -13,6 +13,7 @@ import pytest
 from msgspec.structs import replace
 from typer.testing import CliRunner
 
+from etcray.cli.cluster import through_ray
 from etcray.cli.main import app
 from etcray.client import Client
 from etcray.errors import ClusterNotFoundError, OptionsError, RayError
@@ -39,6 +40,7 @@ def without_ray(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(ray_connection, "started_here", lambda: "")
     monkeypatch.setattr(ray_connection, "configured_address", lambda: "")
     monkeypatch.setattr(ray_connection, "is_connected", lambda: False)
+    monkeypatch.setattr(through_ray, "_needs_child", lambda: False)
     monkeypatch.chdir(tmp_path)
 
 

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,11 +12,11 @@ from types import SimpleNamespace
 import pytest
 from typer.testing import CliRunner
 
-from etcray.cli.cluster import sources
+from etcray.cli.cluster import sources, through_ray
 from etcray.cli.main import app, message_of
 from etcray.errors import ClusterNotFoundError
 from etcray.gateway.operations import feed
-from etcray.runtime import gateway_records, run_file
+from etcray.runtime import gateway_records, ray_connection, run_file
 from tests.cli.test_status import cluster, record_gateway, run, without_ray
 from tests.transport.conftest import own_run_directory
 from tests.waiting import WAIT_SECONDS
@@ -129,25 +128,27 @@ def test_a_gateway_asks_the_members_while_it_waits_for_a_hung_supervisor(cluster
     assert "SupervisorDown" in cluster.get("/metrics/conditions/json")[1]
 
 
-HANGING_RAY = """
-import atexit, sys, threading, types
-from etcray.cli.cluster import sources
-from etcray.cli.main import main
+FROZEN_RAY = """
+import ctypes, os, pathlib
 
-def connect(*_):
-    atexit.register(threading.Event().wait)
-    return types.SimpleNamespace(status=threading.Event().wait)
+__version__ = "99.0.0"
 
-sys.modules["etcray.cluster"] = types.SimpleNamespace(Cluster=types.SimpleNamespace(connect=connect))
-sources.SECONDS = sources.SUPERVISOR_SECONDS = 0.1
-main()
+
+def is_initialized():
+    pathlib.Path(__file__).with_name("process").write_text(str(os.getpid()))
+    ctypes.PyDLL(None).pause()  # holds the GIL, as Ray does while it waits for its raylet
 """
 
 
 @pytest.mark.slow
-def test_the_process_exits_although_ray_hangs(tmp_path, monkeypatch):
-    monkeypatch.delenv("RAY_ADDRESS", raising=False)
-    monkeypatch.setenv("RAY_TMPDIR", str(tmp_path))
-    command = [sys.executable, "-c", HANGING_RAY, "status"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False)
-    assert (done.returncode, "cause: the supervisor does not answer" in done.stderr) == (1, True)
+def test_a_join_that_hangs_is_killed_and_calls_nothing_down(tmp_path, monkeypatch):
+    (tmp_path / "ray.py").write_text(FROZEN_RAY)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setattr(through_ray, "_needs_child", lambda: True)
+    monkeypatch.setattr(ray_connection, "check_reachable", lambda _: None)
+    monkeypatch.setattr(sources, "SECONDS", 1.0)
+    with pytest.raises(ClusterNotFoundError, match="unknown state\ncause: Ray could not be joined") as raised:
+        run("--name=test", "--address=127.0.0.1:1")
+    assert ("Down" in str(raised.value), "etcray up" in str(raised.value)) == (False, False)
+    with pytest.raises(ProcessLookupError):
+        os.kill(int((tmp_path / "process").read_text()), 0)

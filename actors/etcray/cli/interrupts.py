@@ -17,8 +17,6 @@ import typer
 END_SECONDS: Final = 8.0
 """The time limit for cleanup after an interrupt."""
 WAKE_SECONDS: Final = 0.1
-LEFT_BEHIND: Final = "etcray-left-behind"
-"""The name of a thread that may hang in Ray. While one runs, a command exits without Ray's cleanup."""
 
 
 @contextmanager

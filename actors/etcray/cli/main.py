@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import atexit
 import gc
-import os
 import sys
-import threading
-from contextlib import suppress
 from importlib import import_module
 from io import TextIOWrapper
 from typing import Annotated, Any, Final, NoReturn
@@ -15,7 +12,6 @@ from typing import Annotated, Any, Final, NoReturn
 import typer
 from typer.core import TyperGroup
 
-from etcray.cli.interrupts import LEFT_BEHIND
 from etcray.cli.option_classes import Commands, options_behind
 from etcray.cli.summaries import GROUPS
 from etcray.errors import (
@@ -143,28 +139,15 @@ def main() -> NoReturn:
     atexit.register(hide_grpc_exit_error)
     if sys.argv[1:] and sys.argv[1] in _READ_ARROW:
         hide("numpy", "pandas")
-    code = _run()
-    if any(thread.name == LEFT_BEHIND for thread in threading.enumerate()):
-        for stream in filter(None, (sys.stdout, sys.stderr)):
-            with suppress(OSError):
-                stream.flush()
-        os._exit(code if isinstance(code, int) else EXIT_FAILED if code else 0)
-    sys.exit(code)
-
-
-def _run() -> int | str | None:
-    """Returns the argument for `sys.exit`."""
     try:
         with ray_messages_on_stderr():
             app()
-    except SystemExit as ended:
-        return ended.code
     except UnicodeEncodeError as error:
         # Python decodes invalid UTF-8 in arguments and standard input as surrogates.
         if error.reason != "surrogates not allowed":
             raise
         say("Error: the input is not valid UTF-8", sys.stderr)
-        return EXIT_USAGE
+        sys.exit(EXIT_USAGE)
     except Exception as error:
         code = exit_code_of(error)
         if code is None:
@@ -173,8 +156,8 @@ def _run() -> int | str | None:
             say(f"Error: {message_of(error)}", sys.stderr)
         except KeyboardInterrupt:  # the diagnosis may take seconds
             say(f"Error: {error}", sys.stderr)
-        return code
-    return 0
+        sys.exit(code)
+    sys.exit(0)
 
 
 def message_of(error: Exception) -> str:

@@ -4,8 +4,8 @@ The sources are Ray's head, the supervisor through Ray, and the gateways that we
 machine has recorded. Each request has a thread, which is left behind at the deadline. Joining Ray costs more
 than the rest, so it is skipped if a gateway soon gives the supervisor's whole status.
 
-Only a source that is silent is cut off. Joining a Ray whose head answers is work, which a busy machine may
-take longer for: see `_Gathering._deadline`.
+The deadline is for silent sources. A busy machine takes longer to join a healthy Ray, so that gets a multiple
+of the time that importing Ray took, which depends on nothing but this machine.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from __future__ import annotations
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from contextlib import closing, redirect_stdout
+from contextlib import ExitStack, closing, redirect_stdout
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 
 from etcray.cli.client_options import Login, client_of
-from etcray.cli.interrupts import LEFT_BEHIND
+from etcray.cli.cluster import through_ray
 from etcray.client import Client
 from etcray.client.core import sockets
 from etcray.client.core.plain_http import Exchange
@@ -36,7 +36,6 @@ from etcray.launching import finding
 from etcray.launching.inspection import probing
 from etcray.launching.inspection.probing import Probe
 from etcray.launching.survivors import Gateways
-from etcray.operations import listing
 from etcray.protocol import gateway_view
 from etcray.protocol.conditions import Condition
 from etcray.protocol.gateway_view import GatewayView
@@ -48,10 +47,10 @@ SECONDS: Final = 3.8
 """More than a gateway waits for its own sources, and with the command's start less than 5 s."""
 SHORTCUT_SECONDS: Final = 1.0
 """How long the gateways may take before Ray is joined as well."""
-SUPERVISOR_SECONDS: Final = 2.5
+JOIN_IMPORTS: Final = 2.5
+"""The time for joining Ray and asking the supervisor, as a multiple of the time for importing Ray."""
+SUPERVISOR_SECONDS: Final = 1.5
 """The least time that the supervisor gets once Ray is joined."""
-RAY_SECONDS: Final = 30.0
-"""How long Ray may take while nothing shows that it or the supervisor is down."""
 LOGIN_SECONDS: Final = 5.0
 VIEW_SECONDS: Final = 15.0
 GATEWAYS_ASKED_MAX: Final = 3
@@ -86,6 +85,8 @@ class Answers:
     """The supervisor's whole status, which makes the other answers needless."""
     ray_error: ClusterError | None = None
     """Why Ray has not given the report."""
+    is_joined: bool = False
+    """Ray was joined in time, and knows the supervisor."""
     probes: dict[str, Probe] = field(default_factory=dict)
     """The cluster's gateways that answer, by endpoint."""
     problems: dict[str, str] = field(default_factory=dict)
@@ -100,10 +101,10 @@ class Answers:
 
 
 def gather(gateways: Gateways, place: RayPlace | None, login: Login, *, may_log_in: bool = True) -> Answers:
-    """`ray` is None if only the gateways are asked. A password is asked for and sent only if there is a
+    """`place` is None if only the gateways are asked. A password is asked for and sent only if there is a
     quorum, which a login needs."""
-    with redirect_stdout(sys.stderr):  # Ray prints there
-        return _Gathering(gateways, place, login, may_log_in).run()
+    with redirect_stdout(sys.stderr), ExitStack() as until_done:  # a connected Ray prints there
+        return _Gathering(gateways, place, login, may_log_in, until_done).run()
 
 
 def view_at(client: Client, endpoint: str) -> GatewayView:
@@ -121,7 +122,7 @@ class _Requests:
     def __init__(self) -> None:
         self.pending: dict[Future[Any], Callable[[Any], None]] = {}
 
-    def start(self, ask: Callable[[], Result], use: Callable[[Result], None], name: str = "") -> None:
+    def start(self, ask: Callable[[], Result], use: Callable[[Result], None]) -> None:
         outcome: Future[Result] = Future()
 
         def run() -> None:
@@ -131,7 +132,7 @@ class _Requests:
                 outcome.set_exception(error)
 
         self.pending[outcome] = use
-        threading.Thread(target=run, name=name or "etcray-status", daemon=True).start()
+        threading.Thread(target=run, name="etcray-status", daemon=True).start()
 
     def wait(self, until: float) -> None:
         for outcome in wait(self.pending, max(0.0, until - time.monotonic()), FIRST_COMPLETED).done:
@@ -139,7 +140,15 @@ class _Requests:
 
 
 class _Gathering:
-    def __init__(self, gateways: Gateways, place: RayPlace | None, login: Login, may_log_in: bool) -> None:
+    def __init__(
+        self,
+        gateways: Gateways,
+        place: RayPlace | None,
+        login: Login,
+        may_log_in: bool,
+        until_done: ExitStack,
+    ) -> None:
+        self._until_done = until_done
         self._gateways = gateways
         self._place = place
         self._login = login
@@ -151,7 +160,8 @@ class _Gathering:
         self._locked: list[str] = []
         """The gateways that want a login."""
         self._is_ray_asked = place is None or place.error is not None
-        self._joined: Future[float] = Future()
+        self._ray_deadline = 0.0
+        """Until when a question to Ray is waited for; 0 if none is open."""
         self._begun = time.monotonic()
         head = "" if place is None else place.head
         self._answers = Answers(gateways.name, head, head and f"no Ray answers at {head}: {NO_ANSWER}")
@@ -185,13 +195,8 @@ class _Gathering:
 
     def _deadline(self) -> float:
         answers, usual = self._answers, self._begun + SECONDS
-        told = list(answers.public.values())
-        is_ray_pending = self._use_report in self._requests.pending.values()
-        if not is_ray_pending or answers.views or any(map(kinds.SUPERVISOR_DOWN.among, told)):
-            return usual
-        if told or not self._joined.done():
-            return self._begun + RAY_SECONDS
-        return max(usual, self._joined.result() + SUPERVISOR_SECONDS)
+        is_settled = answers.views or any(map(kinds.SUPERVISOR_DOWN.among, answers.public.values()))
+        return usual if is_settled else max(usual, self._ray_deadline)
 
     # --- Ray ------------------------------------------------------------------------------------------
 
@@ -208,30 +213,33 @@ class _Gathering:
         if self._takes_shortcut() and is_early and self._requests.pending and not self._answers.refusal:
             return
         self._is_ray_asked = True
-        self._requests.pending[self._joined] = lambda _: None  # the deadline changes
-        self._requests.start(self._ask_supervisor, self._use_report, LEFT_BEHIND)
-
-    def _ask_supervisor(self) -> ClusterStatus | ClusterError:
-        from etcray.cluster import Cluster
-
         assert self._place is not None
-        try:
-            name = (
-                listing.only_name(self._place.address) if self._place.is_name_guessed else self._answers.name
-            )
-            with closing(Cluster.connect(name, self._place.address)) as cluster:
-                self._joined.set_result(time.monotonic())
-                return cluster.status()
-        except (ClusterNotFoundError, NodeError, NotReadyError, RayError) as error:
-            return error
+        name, address = None if self._place.is_name_guessed else self._answers.name, self._place.address
+        question = through_ray.Question(
+            name, address, has_ray=bool(self._answers.head or address or not name)
+        )
+        steps, asked = self._until_done.enter_context(closing(question)).steps, time.monotonic()
+        self._ray_deadline = asked + through_ray.SECONDS_MAX
+        self._requests.start(partial(next, steps), partial(self._use_step, steps, asked))
 
-    def _use_report(self, outcome: ClusterStatus | ClusterError) -> None:
-        if not self._joined.done():
-            self._joined.set_result(time.monotonic())
-        if isinstance(outcome, ClusterError):
-            self._answers.ray_error = outcome
+    def _use_step(self, steps: Iterator[through_ray.Step], asked: float, step: through_ray.Step) -> None:
+        answers, now = self._answers, time.monotonic()
+        if isinstance(step, str):
+            answers.is_joined = step == "joined"
+            is_client = answers.head.startswith(ray_connection.CLIENT_SCHEME)  # its server starts a process
+            if answers.is_joined:
+                self._ray_deadline = max(self._ray_deadline, now + SUPERVISOR_SECONDS)
+            elif not is_client:
+                self._ray_deadline = min(self._ray_deadline, now + JOIN_IMPORTS * (now - asked))
+            self._requests.start(partial(next, steps), partial(self._use_step, steps, asked))
+            return
+        self._ray_deadline = 0.0
+        if isinstance(step, ClusterStatus):
+            answers.report = step
+        elif isinstance(step, ClusterNotFoundError | NodeError | NotReadyError | RayError):
+            answers.ray_error = step
         else:
-            self._answers.report = outcome
+            raise step
 
     # --- gateways -------------------------------------------------------------------------------------
 

@@ -39,6 +39,7 @@ from etcray_storage.errors import USER_EMPTY
 
 EXIT_NOT_SERVING: Final = 3
 EXIT_DEGRADED: Final = 4
+_NOT_JOINED: Final = "Ray could not be joined in time"
 
 Told = TypeVar("Told")
 
@@ -158,6 +159,10 @@ def _warnings(answers: Answers, *, is_by_name: bool) -> Iterator[str]:
         yield from (f"{endpoint}: {problem}" for endpoint, problem in answers.problems.items())
     elif answers.report is None and not isinstance(answers.ray_error, ClusterNotFoundError | None):
         yield str(answers.ray_error)
+    elif answers.head and not any(
+        (answers.head_problem, answers.report, answers.views, answers.ray_error, answers.is_joined)
+    ):
+        yield _NOT_JOINED
 
 
 def _best(answers: Answers, told: dict[str, Told]) -> Told | None:
@@ -183,6 +188,9 @@ def _why_silent(answers: Answers, place: RayPlace, *, is_launched: bool) -> Clus
         return _silence(answers, _forgotten(answers))
     if answers.ray_error is not None:
         return answers.ray_error
+    if not answers.is_joined:
+        advice = "Try again. If this lasts, check that this machine is not overloaded, and run `ray status`"
+        return _silence(answers, kinds.UNKNOWN.found(_NOT_JOINED, advice=advice))
     advice = "If this lasts, check the supervisor's machine, and see `etcray logs supervisor`"
     return _silence(answers, kinds.SUPERVISOR_DOWN.found("the supervisor does not answer", advice=advice))
 
