@@ -184,7 +184,7 @@ def pause_the_head(churn: Churn) -> None:
     for options in (("--endpoints", f"{churn.hosts.addresses[2]}:2379"), ()):
         # A gateway that has never asked for the supervisor cannot find it without the head.
         shown = degraded_healing(churn, *options)
-        assert re.search(r"warning: (RayHeadDown|SupervisorDown)", shown), shown
+        assert re.search(r"(?m)^(cause: .*\(|warning: )(RayHeadDown|SupervisorDown)", shown), shown
         churn.note(f"status {options}")
     churn.hosts.run(1, "sh", "-c", f"kill -CONT {process}")
     churn.until(lambda now: not now["ray_warning"], "no warning about the head")

@@ -143,7 +143,8 @@ def test_arguments_that_are_not_utf8_pass_unchanged() -> None:
 
 
 @pytest.mark.slow
-def test_the_error_for_a_stopped_cluster_says_what_to_do() -> None:
+def test_the_error_for_a_stopped_cluster_says_what_to_do(tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path))  # without the clusters of other tests
     done = subprocess.run(
         [
             sys.executable,
