@@ -1,4 +1,5 @@
 // The types that several modules of the console use, so that each of them need not import them.
+type Area = import("../actors/etcray/addons/console/static/main.js").Area;
 type Base64 = import("../actors/etcray/addons/console/static/shared/bytes.js").Base64;
 type Child = import("../actors/etcray/addons/console/static/shared/dom.js").Child;
 type Column<Row> = import("../actors/etcray/addons/console/static/shared/live_table.js").Column<Row>;

@@ -10,6 +10,7 @@ from etcray import Client
 from etcray_storage.protocol import deadlines
 from tests.addons.console.browser import Page
 from tests.gateway.metrics.served_cluster import ServedCluster
+from tests.history.test_log_arguments import reveals, secret
 
 pytestmark = pytest.mark.slow
 
@@ -88,3 +89,16 @@ def test_a_past_value_is_read_and_copied_whole(page: Page, client: Client) -> No
     page.run("void (navigator.clipboard.writeText = async (text) => { window.copied = text; })")
     page.click(".past-value button", "Copy")
     assert page.wait("window.copied") == past
+
+
+def test_a_restore_masks_a_secret_that_it_replaces(page: Page, client: Client) -> None:
+    for key, is_protobuf in (("/replaces/json", False), ("/replaces/protobuf", True)):
+        client.put(key, "plain")
+        client.put(key, secret({"password": "hunter2"}, is_protobuf=is_protobuf))
+        restore_oldest(page, key)
+        page.wait_for_text("plain", "dialog .difference")
+        shown = page.text("dialog")
+        assert ("***" in shown, reveals(shown)) == (True, False)
+        page.click("dialog button", "Save")
+        page.wait("!document.querySelector('dialog')")
+        assert client.get(key).text == "plain"

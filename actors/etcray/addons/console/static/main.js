@@ -1,7 +1,7 @@
 /**
  * The router: opens the area that the URL names, and closes the previous one.
  */
-import { element } from "./shared/dom.js";
+import { busy, byId } from "./shared/dom.js";
 import { showError } from "./shared/components.js";
 import { showHeartbeat } from "./shared/heartbeat.js";
 import { showTrouble } from "./shared/trouble.js";
@@ -26,7 +26,7 @@ const areas = {
   experiments: () => import("./areas/experiments.js"),
 };
 
-const place = /** @type {HTMLElement} */ (document.getElementById("place"));
+const place = byId("place");
 const links = /** @type {NodeListOf<HTMLAnchorElement>} */ (document.querySelectorAll("nav a"));
 
 let shown = "";
@@ -70,7 +70,7 @@ async function open(name) {
       document.title = `${link.textContent} · etcray`;
     }
   }
-  place.replaceChildren(element("p", { class: "quiet", "aria-busy": "true" }, "…"));
+  place.replaceChildren(busy("…"));
   try {
     const area = await areas[name]();
     if (!signal.aborted) {

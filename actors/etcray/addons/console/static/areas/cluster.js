@@ -4,7 +4,7 @@
 import { post } from "../shared/calls.js";
 import { liveLines } from "../shared/chart.js";
 import { showError } from "../shared/components.js";
-import { element, fill, notice, remark } from "../shared/dom.js";
+import { busy, element, fill, notice, remark } from "../shared/dom.js";
 import { count, time } from "../shared/format.js";
 import { followLines } from "../shared/streams.js";
 import { makeActors } from "./cluster/actors.js";
@@ -22,7 +22,7 @@ const SECONDS_MIN = 0.9;
 
 const NOTICE_CLASSES = { critical: "notice bad", warning: "notice warn", info: "notice" };
 
-/** @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved} */
+/** @type {Area["open"]} */
 export function open(place, signal) {
   const state = element("div", { class: "cluster-state" });
   const notices = element("div", { class: "notices" });
@@ -108,7 +108,7 @@ export function open(place, signal) {
     ];
   }
 
-  place.append(element("p", { class: "quiet", "aria-busy": "true" }, "Loading…"));
+  place.append(busy("Loading…"));
   followLines(
     (until) => post("cluster?follow=true", null, { signal: until, isRepeated: true }),
     received,
@@ -134,7 +134,7 @@ function showState(overview) {
   const revision = Math.max(...members.map((member) => member.revision));
   /** @type {[string, string, string?][]} */
   const facts = [
-    ["Leader", members.find((member) => member.is_leader)?.name ?? "none"],
+    ["Leader", members.find((member) => member.is_leader)?.name ?? "unknown"],
     ["Revision", count(revision)],
     ["Writes", `${count(overview.writes_per_second)} /s`],
     ["Reads", `${count(overview.reads_per_second)} /s`],

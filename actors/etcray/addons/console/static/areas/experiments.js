@@ -2,7 +2,7 @@
  * The Experiments area: shows report files that the user opens, one run or two side by side.
  */
 import { showError, tell, textOf } from "../shared/components.js";
-import { caution, element, fill, notice, remark } from "../shared/dom.js";
+import { caution, element, fill, notice, remark, tableHead } from "../shared/dom.js";
 import { compare, readReport } from "./experiments/reports.js";
 
 /** @import { Run, Table } from "./experiments/reports.js" */
@@ -10,7 +10,7 @@ import { compare, readReport } from "./experiments/reports.js";
 /** Loaded runs are kept while the page is open, in the order in which they were measured. @type {Run[]} */
 const runs = [];
 
-/** @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved} */
+/** @type {Area["open"]} */
 export function open(place, signal) {
   const choose = element("input", { type: "file", accept: ".json", multiple: true, onchange: () => add(choose.files) });
   const first = element("select", { onchange: show });
@@ -148,7 +148,7 @@ function showTable({ title, headings, rows, words }) {
       element(
         "table",
         {},
-        element("thead", {}, element("tr", {}, headings.map((text, at) => cell("th", text, at)))),
+        tableHead(headings.map((text, at) => cell("th", text, at))),
         element("tbody", {}, rows.map((row) => element("tr", {}, row.map((text, at) => cell("td", text, at))))),
       ),
     ),

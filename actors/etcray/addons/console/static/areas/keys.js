@@ -15,7 +15,7 @@ import { showKey } from "./keys/one_key.js";
 import { showPrefix } from "./keys/prefix.js";
 import { showFound } from "./keys/search.js";
 
-/** @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved} */
+/** @type {Area["open"]} */
 export function open(place, signal) {
   const tree = new Tree(
     levelsNow(signal),
@@ -37,7 +37,7 @@ export function open(place, signal) {
       find();
     }
   });
-  const total = element("p", { class: "quiet" });
+  const total = remark();
   const found = element("div", { class: "found", hidden: true });
   const create = element("button", { hidden: true, onclick: () => createKey(prefixOf(current)) }, "New key");
   const tools = buttons(

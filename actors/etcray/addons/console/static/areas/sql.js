@@ -3,7 +3,7 @@
  */
 import { isAbort, post, sql, sqlPath } from "../shared/calls.js";
 import { button, mayDiscard, showError, textOf } from "../shared/components.js";
-import { buttons, caution, element, fill, go, quiet, remark } from "../shared/dom.js";
+import { buttons, caution, element, fill, go, plainList, quiet, remark } from "../shared/dom.js";
 import { count, duration } from "../shared/format.js";
 import { watch } from "../shared/watches.js";
 import { makeEditor } from "./sql/editor.js";
@@ -41,7 +41,7 @@ const FILES = [
   ["Parquet", "application/vnd.apache.parquet", "parquet"],
 ];
 
-/** @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved} */
+/** @type {Area["open"]} */
 export function open(place, signal) {
   let asking = new AbortController();
   /** @type {{ text?: string, asked?: string, opened?: Saved }} */
@@ -185,7 +185,7 @@ function showExamples(load) {
   const examples = Object.entries(EXAMPLES).map(([question, query]) =>
     element("li", {}, element("button", { class: "link", onclick: () => load(query) }, question)),
   );
-  return element("div", { class: "examples" }, element("h2", {}, "Example queries"), element("ul", { class: "plain" }, examples));
+  return element("div", { class: "examples" }, element("h2", {}, "Example queries"), plainList(examples));
 }
 
 /** @param {ReturnType<typeof makeEditor>} editor @param {AbortSignal} signal */
@@ -203,7 +203,7 @@ function showSources(editor, signal) {
             { class: "table" },
             element("summary", { title: description }, element("span", { class: "mono" }, call)),
             remark(description),
-            element("ul", { class: "plain" }, columns.map(({ name, type }) => element("li", {}, insert(name), quiet(shortType(type))))),
+            plainList(columns.map(({ name, type }) => element("li", {}, insert(name), quiet(shortType(type))))),
           ),
         ),
       ),
@@ -217,7 +217,7 @@ const shortType = (type) => type.replace("TIMESTAMP WITH TIME ZONE", "TIMESTAMPT
 
 /** @param {(query: string, saved: Saved) => void} load @param {AbortSignal} signal */
 function showSavedQueries(load, signal) {
-  const list = element("ul", { class: "plain" });
+  const list = plainList();
   const hidden = quiet("Saved queries require read permission on ", element("code", {}, PREFIX));
   const refresh = async () => {
     const { saved, revision } = await readSaved(signal);

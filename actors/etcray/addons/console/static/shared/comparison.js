@@ -2,7 +2,7 @@
  * Two texts side by side, as the gateway compares them.
  */
 import { post } from "./calls.js";
-import { caution, element } from "./dom.js";
+import { caution, element, tableHead } from "./dom.js";
 import { CallError } from "./gateway.js";
 
 /** @typedef {string | [string, string, string] | null} Cell An equal line, a changed one whose middle differs, or none. */
@@ -26,11 +26,10 @@ export async function showDifference(before, after, titles, signal) {
     }
     throw error;
   }
-  const heads = titles.map((title) => element("th", { scope: "col" }, title));
   const lines = rows.map((row) =>
     element("tr", {}, typeof row === "string" ? element("td", { colspan: 2, class: "quiet" }, row) : [side(row[0], "old"), side(row[1], "new")]),
   );
-  return element("table", { class: "difference" }, element("thead", {}, element("tr", {}, heads)), element("tbody", {}, lines));
+  return element("table", { class: "difference" }, tableHead(titles), element("tbody", {}, lines));
 }
 
 /** @param {Cell} cell @param {string} kind */

@@ -30,7 +30,7 @@ export function element(tag, attributes = {}, ...children) {
   return made;
 }
 
-/** @param {"span" | "p" | "div"} tag @param {string} name @returns {(...children: (Child | Child[])[]) => HTMLElement} */
+/** @param {"span" | "p" | "div" | "ul"} tag @param {string} name @returns {(...children: (Child | Child[])[]) => HTMLElement} */
 const styled = (tag, name) => (...children) => element(tag, { class: name }, ...children);
 
 export const quiet = styled("span", "quiet");
@@ -38,6 +38,19 @@ export const remark = styled("p", "quiet");
 export const notice = styled("p", "notice");
 export const caution = styled("p", "notice warn");
 export const buttons = styled("div", "buttons");
+export const aside = styled("div", "quiet");
+export const plainList = styled("ul", "plain");
+
+/** @param {string} text */
+export const busy = (text) => element("p", { class: "quiet", "aria-busy": "true" }, text);
+
+/** @param {string} id */
+export const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
+
+/** @param {(Node | string)[]} heads */
+export function tableHead(heads) {
+  return element("thead", {}, element("tr", {}, heads.map((one) => (one instanceof Node ? one : element("th", { scope: "col" }, one)))));
+}
 
 /**
  * Replace an element's children.

@@ -1,7 +1,7 @@
 /**
  * A table that updates its cells in place, so that hover, selection and scroll position are kept.
  */
-import { element, fill } from "./dom.js";
+import { element, fill, tableHead } from "./dom.js";
 
 /**
  * @template Row
@@ -22,7 +22,7 @@ import { element, fill } from "./dom.js";
 export function liveTable(label, columns, keyOf) {
   const body = element("tbody");
   const head = columns.map(({ name, title, isNumber }) => element("th", { title, class: isNumber && "number" }, name));
-  const table = element("table", { class: "live", "aria-label": label }, element("thead", {}, element("tr", {}, head)), body);
+  const table = element("table", { class: "live", "aria-label": label }, tableHead(head), body);
   /** @type {Map<string, { line: HTMLTableRowElement, texts: string[] }>} */
   const known = new Map();
 

@@ -2,7 +2,7 @@
  * Logging in, when authentication is enabled. The token lasts as long as the browser's tab.
  */
 import { dialog } from "./components.js";
-import { element, fill } from "./dom.js";
+import { byId, element, fill } from "./dom.js";
 import { CallError, errorOf, root } from "./gateway.js";
 
 const TOKEN = "etcray.token";
@@ -65,7 +65,7 @@ async function authenticate(name, password) {
 
 /** Show the logged-in user in the header. */
 export function showSession() {
-  const place = /** @type {HTMLElement} */ (document.getElementById("session"));
+  const place = byId("session");
   if (token() === null) {
     fill(place);
     return;

@@ -1,7 +1,7 @@
 /**
  * Whether this cluster is a read-only copy of another one (`etcray up --follow`), and how far behind that source it is.
  */
-import { element, fill } from "./dom.js";
+import { byId, element, fill } from "./dom.js";
 import { duration, several } from "./format.js";
 import { root } from "./gateway.js";
 import { ANSWER_MS_MAX } from "./heartbeat.js";
@@ -47,7 +47,7 @@ async function ask() {
 
 /** @param {Follow | null} follow */
 function show(follow) {
-  const place = /** @type {HTMLElement} */ (document.getElementById("source"));
+  const place = byId("source");
   const isCurrent = follow?.state === "following" && !follow.is_late;
   place.hidden = false;
   place.className = isCurrent ? "quiet" : "notice warn";

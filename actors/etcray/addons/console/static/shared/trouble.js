@@ -1,6 +1,7 @@
 /**
  * The banner below the header that shows current problems.
  */
+import { byId } from "./dom.js";
 
 /** @type {Map<string, string>} */
 const troubles = new Map();
@@ -24,7 +25,7 @@ export function trouble(part, text) {
 }
 
 export function showTrouble() {
-  const line = /** @type {HTMLElement} */ (document.getElementById("trouble"));
+  const line = byId("trouble");
   const texts = new Set([...troubles.values()].filter(Boolean));
   line.textContent = [...texts].join(" ");
   line.hidden = texts.size === 0;

@@ -1,7 +1,7 @@
 /**
  * The table of members, and all actors grouped by machine.
  */
-import { element, fill, quiet } from "../../shared/dom.js";
+import { element, fill, plainList, quiet } from "../../shared/dom.js";
 import { bytes, count } from "../../shared/format.js";
 import { liveTable } from "../../shared/live_table.js";
 import { changeMembers } from "./changes.js";
@@ -127,5 +127,5 @@ function showNode({ node, actors }) {
   const rows = actors.map(({ name, about, look }) =>
     element("li", { class: look }, element("strong", {}, name), about && quiet(` ${about}`)),
   );
-  return element("section", { class: "node" }, element("h3", { title: "Ray node" }, node), element("ul", { class: "plain" }, rows));
+  return element("section", { class: "node" }, element("h3", { title: "Ray node" }, node), plainList(rows));
 }

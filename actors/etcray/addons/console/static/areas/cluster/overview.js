@@ -1,17 +1,8 @@
 /**
  * The displayed fields of `GET /cluster`. They are explained in `etcray/protocol/status.py`.
  *
- * @typedef {object} Actor
- * @property {string} name
- * @property {string} phase
- * @property {string} explanation
- * @property {number} restarts
- * @property {number} silent_seconds
- * @property {number} process_id
- * @property {string} node
- * @property {string} ray_node
- */
-/**
+ * @typedef {{ name: string, phase: string, explanation: string, restarts: number, silent_seconds: number, node: string,
+ *   ray_node: string }} Actor
  * @typedef {Actor & { id: string, role: string, is_leader: boolean, learner: boolean, revision: number, lag: number,
  *   size_bytes: number } & Partial<Measured>} Member
  */
@@ -23,8 +14,8 @@
  */
 /** @typedef {Actor & { endpoint: string, is_this: boolean }} Gateway */
 /**
- * @typedef {Actor & { revision: number, first_revision: number, lag_revisions: number, is_following: boolean,
- *   note: string, rows: number, size_bytes: number, directory: string, building: string }} HistoryActor
+ * @typedef {Actor & { revision: number, first_revision: number, lag_revisions: number,
+ *   note: string, rows: number, size_bytes: number, building: string }} HistoryActor
  */
 /** @typedef {{ stage: string, what: string, times: number, median_ms: number, p99_ms: number }} Latency */
 /** @typedef {{ time: string, actor: string, event: string } & Record<string, string | number>} LogEvent */
@@ -33,29 +24,13 @@
  *   advice: string }} Condition
  */
 /**
- * @typedef {object} Overview
- * @property {string} time
- * @property {string} problem
- * @property {string} name
- * @property {boolean} ready
- * @property {boolean} healthy
- * @property {string} state
- * @property {Condition[]} causes The worst first.
- * @property {string} membership The current membership step.
- * @property {string} next_name
- * @property {number} seconds
- * @property {number} writes_per_second
- * @property {number} reads_per_second
- * @property {number} connections
- * @property {number} watchers
- * @property {number} waiting_requests
- * @property {Member[]} members
- * @property {Gateway[]} gateways
- * @property {HistoryActor | null} history
- * @property {HistoryActor[]} history_standbys
- * @property {{ process_id: number, node: string, ray_node: string }} supervisor
- * @property {Latency[]} latency
- * @property {LogEvent[] | null} events Null if this user may not read them.
+ * `causes` has the worst first. `events` is null if this user may not read them.
+ *
+ * @typedef {{ time: string, problem: string, name: string, ready: boolean, healthy: boolean, state: string,
+ *   causes: Condition[], membership: string, seconds: number, writes_per_second: number, reads_per_second: number,
+ *   connections: number, watchers: number, waiting_requests: number, members: Member[], gateways: Gateway[],
+ *   history: HistoryActor | null, history_standbys: HistoryActor[], supervisor: Pick<Actor, "node" | "ray_node">,
+ *   latency: Latency[], events: LogEvent[] | null }} Overview
  */
 
 /** Seconds without an answer after which an actor is shown as silent. */

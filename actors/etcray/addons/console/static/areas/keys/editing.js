@@ -8,6 +8,7 @@ import { caution, element, fill, go } from "../../shared/dom.js";
 import { time } from "../../shared/format.js";
 import { UnknownOutcomeError } from "../../shared/gateway.js";
 import { ChangedError, deadlineOf, dropLease, grantLease, isInDoubt, remove, write } from "../../shared/store.js";
+import { textsOf, viewsOf } from "../../shared/views.js";
 
 /**
  * Text is edited as text, everything else as hexadecimal digits.
@@ -107,10 +108,11 @@ function showCurrent({ value, mod_revision }) {
  * @param {Pair} pair The pair as it was read.
  * @param {{ value: Base64, lease: string }} past
  * @param {string} title
+ * @param {boolean} showsSecrets
  * @returns {Promise<number>} The revision of the write; 0 if the user cancelled.
  */
-export async function restoreValue(pair, past, title) {
-  return (await confirmWrite(pair, past.value, title, { pastLease: past.lease })).revision;
+export async function restoreValue(pair, past, title, showsSecrets) {
+  return (await confirmWrite(pair, past.value, title, { pastLease: past.lease, isMasked: !showsSecrets })).revision;
 }
 
 /** @param {string} lease */
@@ -160,9 +162,9 @@ function showExpiry(known, pastLease) {
  * @param {Pair} pair
  * @param {Base64} value
  * @param {string} title
- * @param {{ pastLease?: string, hasEditor?: boolean }} options
+ * @param {{ pastLease?: string, hasEditor?: boolean, isMasked?: boolean }} options
  */
-async function confirmWrite(pair, value, title, { pastLease, hasEditor }) {
+async function confirmWrite(pair, value, title, { pastLease, hasEditor, isMasked }) {
   let known = pair;
   let revision = 0;
   const notices = element("div", { class: "notices" });
@@ -170,7 +172,9 @@ async function confirmWrite(pair, value, title, { pastLease, hasEditor }) {
   const compare = async () => {
     const now = known.mod_revision ? `now, revision ${known.mod_revision}` : "now: no such key";
     fill(notices, jsonWarning(known.value, value) || jsonWarning(pair.value, value), showExpiry(known, pastLease));
-    fill(comparison, await showDifference(shownAs(known.value), shownAs(value), [now, "new"]).catch(showError));
+    const sides = isMasked ? await Promise.all([known.value, value].map((one) => viewsOf(one, undefined, undefined, known.key))) : [];
+    const [before, after] = sides.some(([first]) => first.secret) ? textsOf(sides, false) : [known.value, value].map(shownAs);
+    fill(comparison, await showDifference(before, after, [now, "new"]).catch(showError));
   };
   await compare();
   const run = async () => {

@@ -4,7 +4,7 @@
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { call } from "../../shared/calls.js";
 import { backLink, showError } from "../../shared/components.js";
-import { addressOf, element, fill, remark } from "../../shared/dom.js";
+import { addressOf, aside, element, fill, remark, tableHead } from "../../shared/dom.js";
 import { count, duration } from "../../shared/format.js";
 import { isSilent } from "../../shared/heartbeat.js";
 import { isCopy } from "../../shared/source.js";
@@ -75,12 +75,11 @@ export async function showLeases(place, signal) {
     const rows = await Promise.all(
       leases.slice(0, LEASES_MAX).map((/** @type {{ ID: string }} */ { ID }) => rowOf(ID, signal)),
     );
-    const head = ["Lease", "Its keys", "Time"].map((name) => element("th", { scope: "col" }, name));
     fill(
       content,
       remark("When a lease ends, its keys are deleted."),
       leases.length
-        ? element("table", {}, element("thead", {}, element("tr", {}, head)), element("tbody", {}, rows))
+        ? element("table", {}, tableHead(["Lease", "Its keys", "Time"]), element("tbody", {}, rows))
         : remark("There are no leases."),
       leases.length > LEASES_MAX && remark(`${count(leases.length - LEASES_MAX)} more leases`),
     );
@@ -99,7 +98,7 @@ async function rowOf(id, signal) {
     .map((/** @type {string} */ key) =>
       element("div", {}, element("a", { href: addressOf("keys", { key: toParameter(key) }) }, nameOf(key))),
     );
-  const more = keys.length > KEYS_MAX && element("div", { class: "quiet" }, `${count(keys.length - KEYS_MAX)} more`);
+  const more = keys.length > KEYS_MAX && aside(`${count(keys.length - KEYS_MAX)} more`);
   return element(
     "tr",
     {},

@@ -3,7 +3,7 @@
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { backLink, breakable, showError } from "../../shared/components.js";
-import { addressOf, element, fill, remark } from "../../shared/dom.js";
+import { addressOf, element, fill, remark, tableHead } from "../../shared/dom.js";
 import { bytes, count, several } from "../../shared/format.js";
 import { levelsNow } from "../../shared/store.js";
 import { sizeOf } from "../../shared/tree.js";
@@ -42,7 +42,7 @@ export async function showPrefix(place, prefix, signal) {
         fill(
           content,
           element("p", {}, `${several(keys, "key")}${next ? "" : `, ${bytes(total)}`}, the largest first:`),
-          element("table", {}, element("thead", {}, element("tr", {}, heads)), element("tbody", {}, rows)),
+          element("table", {}, tableHead(heads), element("tbody", {}, rows)),
           next && remark(`These are the first ${CHILDREN_MAX}. The tree lists all of them.`),
         );
         return revision;

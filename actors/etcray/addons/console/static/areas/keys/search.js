@@ -4,7 +4,7 @@
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { sql } from "../../shared/calls.js";
 import { showError } from "../../shared/components.js";
-import { addressOf, element, fill } from "../../shared/dom.js";
+import { addressOf, busy, element, fill, plainList } from "../../shared/dom.js";
 import { count } from "../../shared/format.js";
 import { SECRET_KEY } from "../../shared/masking.js";
 
@@ -36,7 +36,7 @@ export async function showFound(place, text, signal) {
   if (!text) {
     return;
   }
-  fill(place, element("p", { class: "quiet", "aria-busy": "true" }, "Searching…"));
+  fill(place, busy("Searching…"));
   try {
     const { rows: found } = await sql(QUERY, { text }, { signal, showsSecrets: true });
     const rows = found.filter(([, , , isHidden]) => !isHidden);
@@ -50,7 +50,7 @@ export async function showFound(place, text, signal) {
       ),
     );
     const number = rows.length > FOUND_MAX ? `the first ${FOUND_MAX}` : count(rows.length);
-    fill(place, element("p", { class: "quiet", role: "status" }, `Found: ${number}`, hidden), element("ul", { class: "plain" }, links));
+    fill(place, element("p", { class: "quiet", role: "status" }, `Found: ${number}`, hidden), plainList(links));
   } catch (error) {
     if (!signal.aborted) {
       fill(place, showError(error));

@@ -3,7 +3,7 @@
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { breakable, button, copy, showError } from "../../shared/components.js";
-import { caution, element, fill, go, quiet } from "../../shared/dom.js";
+import { aside, caution, element, fill, go, quiet, tableHead } from "../../shared/dom.js";
 import { count, several, time } from "../../shared/format.js";
 import { AFTER, BEFORE, isPublic, MASK } from "../../shared/masking.js";
 import { addressOfChange } from "./addresses.js";
@@ -35,7 +35,7 @@ export class Changes {
   #boxes = Object.entries(CATEGORIES).map(([name, text]) => {
     const box = element("input", { type: "checkbox", name });
     box.addEventListener("change", () => go({ show: this.#checked().join() || null }));
-    const hidden = element("span", { class: "quiet" });
+    const hidden = quiet();
     return { box, hidden, label: element("label", {}, box, ` ${text} `, hidden) };
   });
   /** @type {string | null} */
@@ -195,8 +195,8 @@ export class Changes {
     const rows = JSON.stringify([this.#address, entries]);
     if (rows !== this.#rows) {
       this.#rows = rows;
-      const heads = ["Time", "Change", "Object or key", "By"].map((name) => element("th", { scope: "col" }, name));
-      fill(list, entries.length > 0 && element("table", { class: "changes" }, element("thead", {}, element("tr", {}, heads)), fold(entries).flatMap((group) => this.#showGroup(group))));
+      const heads = ["Time", "Change", "Object or key", "By"];
+      fill(list, entries.length > 0 && element("table", { class: "changes" }, tableHead(heads), fold(entries).flatMap((group) => this.#showGroup(group))));
     }
     if (isNew || wasAtEnd) {
       list.scrollTop = toEnd || !isNew ? list.scrollHeight : 0;
@@ -215,7 +215,7 @@ function showEntry(row, address, toggle) {
   const href = addressOfChange(address, toParameter(row.key), row.mod_revision);
   const link = element("a", { href, class: "mono", title: nameOf(row.key) }, breakable(row.full_kind ? row.name : nameOf(row.key)));
   const what = row.full_kind ? [filter("kind", row.full_kind), " ", row.namespace && [filter("namespace", row.namespace), "/"]].flat() : [];
-  const details = [...showFields(row, false), row.note && element("div", { class: "quiet" }, row.note), toggle].filter(Boolean);
+  const details = [...showFields(row, false), row.note && aside(row.note), toggle].filter(Boolean);
   return element(
     "tbody",
     {},

@@ -4,7 +4,7 @@
  * A slider's steps are the borders between the histogram's bars, so both have the same axis of time.
  */
 import { button } from "../../shared/components.js";
-import { buttons, element, fill, go } from "../../shared/dom.js";
+import { aside, buttons, element, fill, go } from "../../shared/dom.js";
 import { count, time } from "../../shared/format.js";
 import { BARS } from "./past.js";
 
@@ -108,7 +108,7 @@ function borderAt(extent, ms) {
 /** A histogram of writes over time. A click selects the end of a bar, and a drag selects its bars and zooms in on them. */
 export class Writes {
   #bars = element("div", { class: "write-bars", "aria-hidden": "true" });
-  #span = element("div", { class: "quiet" });
+  #span = aside();
   /** @type {Extent | null} */
   #extent = null;
   /** The bar at which a drag began. @type {number | null} */

@@ -4,7 +4,7 @@
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { breakable, button, showError } from "../../shared/components.js";
 import { showDifference } from "../../shared/comparison.js";
-import { addressOf, caution, element, fill, go, notice, quiet } from "../../shared/dom.js";
+import { addressOf, aside, caution, element, fill, go, notice, quiet, tableHead } from "../../shared/dom.js";
 import { count, several, time } from "../../shared/format.js";
 import { mayWrite } from "../../shared/permissions.js";
 import { hasPassed, readPair } from "../../shared/store.js";
@@ -61,7 +61,8 @@ export async function showVersions(place, key, address, until, signal) {
     const change = found.versions.find(({ revision }) => revision === later)?.change ?? (await changeAt(key, later, showsSecrets, signal));
     const choice = { earlier, later, showsSecrets };
     const comparison = element("div", { class: "comparison" }, "…");
-    const list = element("table", { class: "versions" }, head(), element("tbody", {}));
+    const heads = ["Compare", "Revision", "When", "What", element("th", { scope: "col", class: "begin" }, "Changed"), ""];
+    const list = element("table", { class: "versions" }, tableHead(heads), element("tbody"));
     let oldest = until;
     const older = button("Older ones", async () => {
       older.disabled = true;
@@ -103,7 +104,7 @@ function showChange(change, showsSecrets) {
     { class: "chosen-change", tabindex: "0", "aria-label": "The chosen change" },
     element("p", {}, element("span", { class: `change ${action}` }, action), manager && ` by ${manager}`, ` in revision ${count(change.mod_revision)}, `, time(change.committed_at), showLate(change.time_source)),
     showFields(change, showsSecrets),
-    note && element("div", { class: "quiet" }, note),
+    note && aside(note),
   );
 }
 
@@ -122,12 +123,6 @@ function showOptions(hasSecrets, withStatus, hidden, showsSecrets) {
     element("label", {}, status, " Status ", hidden !== undefined && quiet(`(${count(hidden)} hidden)`)),
     hasSecrets && element("label", {}, secrets, " The Secret's values"),
   );
-}
-
-function head() {
-  const names = ["Compare", "Revision", "When", "What", "Changed", ""];
-  const heads = names.map((name) => element("th", { scope: "col", class: name === "Changed" && "begin" }, name));
-  return element("thead", {}, element("tr", {}, heads));
 }
 
 /**
@@ -151,7 +146,7 @@ function row(key, { revision, version, hasValue, change }, { earlier, later, sho
   const more = fields.length > FIELDS_MAX && several(fields.length - FIELDS_MAX, "more field");
   const isMasked = change.full_kind === "Secret" && !showsSecrets;
   const title = isMasked ? "Restoring shows the values, so first choose to show them" : "Write this version again";
-  const restore = button("Restore", () => restoreVersion(key, revision, signal), { title, disabled: isMasked });
+  const restore = button("Restore", () => restoreVersion(key, revision, showsSecrets, signal), { title, disabled: isMasked });
   return element(
     "tr",
     {},
@@ -159,7 +154,7 @@ function row(key, { revision, version, hasValue, change }, { earlier, later, sho
     element("td", { class: "number" }, count(revision)),
     element("td", {}, time(change.committed_at), showLate(change.time_source)),
     element("td", {}, what, manager && ` by ${manager}`),
-    element("td", { class: "begin" }, showFields(change, showsSecrets).slice(0, FIELDS_MAX), element("div", { class: "quiet" }, more || note)),
+    element("td", { class: "begin" }, showFields(change, showsSecrets).slice(0, FIELDS_MAX), aside(more || note)),
     element("td", {}, hasValue && isWritable && restore),
   );
 }
@@ -188,8 +183,8 @@ async function compare(place, key, { earlier, later, showsSecrets }, signal) {
   fill(place, values, masked, await showDifference(oldText, newText, [titles[0], titles[1]], signal));
 }
 
-/** @param {Base64} key @param {number} revision @param {AbortSignal} signal */
-async function restoreVersion(key, revision, signal) {
+/** @param {Base64} key @param {number} revision @param {boolean} showsSecrets @param {AbortSignal} signal */
+async function restoreVersion(key, revision, showsSecrets, signal) {
   const past = await valueAt(key, revision, signal);
   if (!past || past.value === null) {
     throw new Error(`The value at revision ${count(revision)} is no longer in the history.`);
@@ -200,7 +195,7 @@ async function restoreVersion(key, revision, signal) {
   const { pair } = await readPair(key, signal);
   const known = pair ?? { key, value: "", mod_revision: 0, create_revision: 0, version: 0, lease: "0" };
   const title = `Write ${nameOf(key)} again as it was in revision ${count(revision)}`;
-  const written = await restoreValue(known, { value: past.value, lease: past.lease }, title);
+  const written = await restoreValue(known, { value: past.value, lease: past.lease }, title, showsSecrets);
   if (written && !signal.aborted) {
     go({ at: null, before: null, old: null, new: written }); // the page may have shown a moment before this write
   }
