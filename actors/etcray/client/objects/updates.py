@@ -186,7 +186,8 @@ def _none_overdue(context: Context, start: bytes, end: bytes) -> Condition:
 def set_parts(context: Context, prefix: bytes, parts: Sequence[Part[Put]]) -> Steps[list[None]]:
     """The writes of concurrent callers, at one revision. A resent copy leaves out those that were cancelled,
     because their callers may have written the key again."""
-    yield from steps.once(context, prefix, [], Awaited(parts))
+    puts: Awaited[Put] = Awaited(parts)
+    yield from steps.once(context, prefix, [], puts)
     return [None] * len(parts)
 
 
