@@ -52,7 +52,7 @@ from setuptools import setup
 
 prefixes = {
     "etcray_loops": ("etcray_storage/protocol/wire", "etcray_storage/mvcc/"),
-    "etcray_gateway": ("etcray/gateway/", "etcray/protocol/"),
+    "etcray_gateway": ("etcray/gateway/", "etcray/protocol/", "etcray/client/"),
     "etcray_bench": "etcray_bench/",
     "etcray_member": "",
 }

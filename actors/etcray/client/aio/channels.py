@@ -22,7 +22,7 @@ from weakref import WeakKeyDictionary, WeakSet
 from etcray.client.aio.loops import PerLoop, Tasks, call_in, running_loop
 from etcray.client.aio.waiters import Waiters
 from etcray.client.core import forks, lanes, sharing
-from etcray.client.core.http2 import Call, Http2, Metadata
+from etcray.client.core.http2 import Call, Http2, Metadata, forget_ended
 from etcray.client.core.lanes import Lane
 from etcray.client.core.sockets import (
     NO_GREETING,
@@ -469,7 +469,7 @@ class AsyncChannels:
         self._used: WeakKeyDictionary[asyncio.AbstractEventLoop, set[tuple[str, Lane]]] = WeakKeyDictionary()
         """The endpoints and lanes that this client has used in each loop."""
         self._calls: dict[Call, Connection] = {}
-        self._streams: WeakKeyDictionary[Call, Connection] = WeakKeyDictionary()
+        self._streams: dict[Call, Connection] = {}
         self.on_new_loop: Callable[[], None] | None = None
         """Called in each event loop before this client's first call."""
 
@@ -504,6 +504,7 @@ class AsyncChannels:
         attempt = self._attempt(endpoint, self.lane_of(path, 0))
         connection = await _await_attempt(attempt, endpoint, now + min(seconds, STREAM_CONNECT_SECONDS_MAX))
         connection.begin(call)
+        forget_ended(self._streams)
         self._streams[call] = connection
         return Stream(connection, call, now + seconds)
 
@@ -517,11 +518,9 @@ class AsyncChannels:
 
     async def close(self) -> None:
         self._used = WeakKeyDictionary()
-        for call, connection in self._calls.copy().items():  # a copy, because other threads may begin calls
+        for call, connection in (self._calls | self._streams).items():  # other threads may begin calls
             connection.abandon(call)
-        for reference in self._streams.keyrefs():
-            if (stream := reference()) is not None:
-                self._streams[stream].abandon(stream)
+        forget_ended(self._streams)
         await self.pool.leave(self)
 
     def _attempt(self, endpoint: str, lane: Lane) -> Attempt:

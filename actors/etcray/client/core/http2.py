@@ -1,4 +1,4 @@
-# etcray: pure
+# etcray: pure, compiled
 """The client side of one gRPC connection over HTTP/2 (RFC 9113). Pure: bytes in, bytes out, and the time is
 an argument.
 
@@ -12,7 +12,7 @@ from __future__ import annotations
 import struct
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 from urllib.parse import unquote
 
 from etcray.client.errors import CallError, Reach
@@ -112,6 +112,14 @@ class Call:
         failure = self.failure
         if failure is not None:
             raise CallError(*failure.args)
+
+
+def forget_ended(calls: dict[Call, Any]) -> None:
+    """Remove the calls that are over. Other threads may use `calls` meanwhile. A weak dictionary would not
+    do, because a compiled class has no weak references."""
+    for call in calls.copy():
+        if call.is_over:
+            calls.pop(call, None)
 
 
 class Http2:

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
 from typing import TypeVar
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakSet
 
 from etcray.client.core import forks, lanes, sharing
-from etcray.client.core.http2 import Call, Metadata
+from etcray.client.core.http2 import Call, Metadata, forget_ended
 from etcray.client.core.lanes import Lane
 from etcray.client.core.sockets import (
     NO_GREETING,
@@ -210,7 +210,7 @@ class Channels:
         self.pool = pool
         self._used: set[tuple[str, Lane]] = set()
         self._calls: dict[Call, Connection] = {}
-        self._streams: WeakKeyDictionary[Call, Connection] = WeakKeyDictionary()
+        self._streams: dict[Call, Connection] = {}
 
     @property
     def login(self) -> object:
@@ -242,6 +242,7 @@ class Channels:
 
         def begin(connection: Connection) -> Stream:
             connection.begin(call)
+            forget_ended(self._streams)
             self._streams[call] = connection
             return Stream(connection, call, now + seconds)
 
@@ -257,11 +258,9 @@ class Channels:
 
     def close(self) -> None:
         self._used.clear()
-        for call, connection in self._calls.copy().items():
+        for call, connection in (self._calls | self._streams).items():  # other threads may begin calls
             connection.abandon(call)
-        for reference in self._streams.keyrefs():  # a copy, because other threads may begin calls
-            if (stream := reference()) is not None:
-                self._streams[stream].abandon(stream)
+        forget_ended(self._streams)
         self.pool.leave(self)
 
     def _on_connection(
