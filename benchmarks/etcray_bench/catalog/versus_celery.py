@@ -17,7 +17,7 @@ from typing import Final
 import psutil
 
 from etcray_bench.catalog import versus_celery_tasks as tasks
-from etcray_bench.catalog.versus_celery_tasks import BURST, POOLS, PREFORK, PROCESSES
+from etcray_bench.catalog.versus_celery_tasks import BURST, POOLS, PREFORK, WORKERS
 from etcray_bench.catalog.versus_redis import revoke_leases
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings
@@ -31,6 +31,7 @@ from etcray_bench.systems.system import System
 
 CELERY: Final = "celery"
 START_SECONDS_MAX: Final = 60.0
+"""For each worker to start, counted from when the one before it was ready."""
 POLL_SECONDS: Final = 0.02
 
 
@@ -49,15 +50,15 @@ def _kill(process: subprocess.Popen[bytes]) -> None:
 
 
 @contextmanager
-def _workers(runner: str, address: str) -> Iterator[list[int]]:
+def _workers(runner: str, address: str, count: int) -> Iterator[list[int]]:
     """The ids of the workers' processes, once all are ready."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="workers-")))
-        files = [directory / f"worker{number}" for number in range(1 if runner == PREFORK else PROCESSES)]
+        files = [directory / f"worker{number}" for number in range(1 if runner == PREFORK else count)]
         log, processes = directory / "log", []
         output = stack.enter_context(log.open("ab"))
         for file in files:
-            command = [sys.executable, "-m", tasks.__name__, runner, address, str(file)]
+            command = [sys.executable, "-m", tasks.__name__, runner, address, str(file), str(count)]
             process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
             stack.callback(_kill, process)
             processes.append(process)
@@ -67,10 +68,11 @@ def _workers(runner: str, address: str) -> Iterator[list[int]]:
                 printed = log.read_text(errors="replace").strip()[-500:]
                 raise LaboratoryError(f"a worker of {runner} is not running: {printed}")
 
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while not all(map(Path.exists, files)):
-            check(deadline)
-            time.sleep(POLL_SECONDS)
+        for file in files:
+            deadline = time.monotonic() + START_SECONDS_MAX
+            while not file.exists():
+                check(deadline)
+                time.sleep(POLL_SECONDS)
         yield [one.pid for process in processes for one in _family(process.pid)]
         check(float("inf"))
 
@@ -85,16 +87,18 @@ class VersusCelery(Experiment):
         return point["clients"] != 1 or point[BURST] == 1
 
     def check_installed(self, points: Sequence[PointValues]) -> None:
+        if any(point[WORKERS] == 0 for point in points):
+            raise LaboratoryError("workers must be at least 1")
         if any(point["runner"] != ETCRAY for point in points):
             find_redis()
             if find_spec(CELERY) is None:
                 raise LaboratoryError("Celery is missing: pip install celery")
 
     def measure(self, system: System, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
-        runner = str(point["runner"])
+        runner, workers = str(point["runner"]), int(str(point[WORKERS]))
         if settings.address:
             raise LaboratoryError("Redis and the workers run on this machine only: leave out --address")
-        conditions: dict[str, Value] = {"worker_processes": PROCESSES, "value_bytes": 0, "workload": "tasks"}
+        conditions: dict[str, Value] = {"worker_processes": workers, "value_bytes": 0, "workload": "tasks"}
         roles: dict[str, list[int]] = {}
         edges: list[Mapping[str, RoleUse]] = []
         with ExitStack() as stack:
@@ -107,7 +111,7 @@ class VersusCelery(Experiment):
                 point = {**point, tasks.REDIS_URL: address}
                 conditions |= {"system": CELERY, "members": 1, "appendfsync": DURABLE["appendfsync"]}
                 conditions |= {CELERY: version(CELERY), "redis_py": version("redis")}
-            roles["workers"] = stack.enter_context(_workers(runner, address))
+            roles["workers"] = stack.enter_context(_workers(runner, address, workers))
 
             def on_edge() -> None:
                 edges.append({role: use_of(processes) for role, processes in roles.items()})
@@ -133,9 +137,10 @@ class VersusCelery(Experiment):
 VERSUS_CELERY = VersusCelery(
     "versus-celery",
     "How fast are background tasks with results, compared with Celery on Redis that syncs every write?",
-    variables={"clients": [1, 32], BURST: [1, 16], "runner": [*POOLS, ETCRAY]},
-    quick={"clients": 32, BURST: 1, "runner": [PREFORK, ETCRAY]},
+    variables={"clients": [1, 32], BURST: [1, 16], WORKERS: 2, "members": [3, 1], "runner": [*POOLS, ETCRAY]},
+    quick={"clients": 32, BURST: 1, "members": 3, "runner": [PREFORK, ETCRAY]},
     in_turns="runner",
+    interleaved=False,
     options={"connections": 1, "warmup_seconds": 1.0},
     workload=tasks.submit_to_etcray,
     seconds=4.0,
@@ -147,9 +152,10 @@ VERSUS_CELERY = VersusCelery(
     caption=(
         "Each client submits `burst` tasks with new ids, one by one, and then waits for their stored results "
         "and checks them. The rate counts tasks, and the latency is that of a burst; with one "
-        "client, of a lone task. The clients share a process: threads for Celery, and "
-        "asyncio tasks for etcray. Two worker processes run a plain function that doubles a number. Celery "
-        "acknowledges late, and its broker and result backend are one Redis with `appendfsync always` and no "
-        "replica. It is measured with each of three pools: compare with the best."
+        "client, of a lone task. The clients share a process, or as many as `processes` says: threads for "
+        "Celery, and asyncio tasks for etcray. Each of the `workers` is a process, and runs a plain function "
+        "that doubles a number. Celery acknowledges late, and its broker and result backend are one Redis "
+        "with `appendfsync always` and no replica. It is measured beside each number of etcray's `members`, "
+        "with each of three pools: compare with the best."
     ),
 )

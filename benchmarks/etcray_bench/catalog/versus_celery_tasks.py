@@ -1,6 +1,6 @@
 """The submitters and the workers of `versus_celery`. As a program, it is one worker:
 
-python -m etcray_bench.catalog.versus_celery_tasks SYSTEM ADDRESS READY_FILE
+python -m etcray_bench.catalog.versus_celery_tasks SYSTEM ADDRESS READY_FILE WORKERS
 """
 
 from __future__ import annotations
@@ -19,12 +19,13 @@ from etcray.client import AsyncClient, Client
 from etcray_bench.load.access import from_environment
 from etcray_bench.load.own import Worker
 
-PROCESSES: Final = 2
+WORKERS: Final = "workers"
+"""The variable for the number of processes that run tasks."""
 CONCURRENCY: Final = 32
 """Of each process that has threads, so that either can run a task of every submitter at once."""
 PREFORK: Final = "celery-prefork"
 POOLS: Final = {
-    PREFORK: ("--pool=prefork", f"--concurrency={PROCESSES}"),
+    PREFORK: ("--pool=prefork", "--concurrency={workers}"),
     "celery-solo": ("--pool=solo",),
     "celery-threads": ("--pool=threads", f"--concurrency={CONCURRENCY}"),
 }
@@ -76,7 +77,7 @@ async def submit_to_etcray(client: AsyncClient, worker: Worker) -> None:
     _check([await state["queue"].result(one, RESULT_SECONDS_MAX) for one in ids], _numbers(worker))
 
 
-def _work_for_celery(url: str, pool: tuple[str, ...], ready: Path) -> None:
+def _work_for_celery(url: str, pool: Sequence[str], ready: Path) -> None:
     from celery.signals import worker_ready
 
     worker_ready.connect(lambda **_: ready.touch(), weak=False)
@@ -93,8 +94,8 @@ def _work_for_etcray(endpoints: str, ready: Path) -> None:
 
 
 if __name__ == "__main__":
-    system, address, ready_file = sys.argv[1:]
+    system, address, ready_file, workers = sys.argv[1:]
     if system in POOLS:
-        _work_for_celery(address, POOLS[system], Path(ready_file))
+        _work_for_celery(address, [word.format(workers=workers) for word in POOLS[system]], Path(ready_file))
     else:
         _work_for_etcray(address, Path(ready_file))

@@ -115,10 +115,12 @@ VERSUS_REDIS = VersusRedis(
     variables={
         "operation": [ADMITTED, REFUSED, WRITE, READ, CACHED_READ],
         "clients": [1, 64],
+        "members": [3, 1],
         "store": [REDIS, ETCRAY],
     },
-    quick={"operation": [ADMITTED, READ], "clients": 64},
+    quick={"operation": [ADMITTED, READ], "clients": 64, "members": 3},
     in_turns="store",
+    interleaved=False,
     options={"connections": 1},
     workload=calls.limiter_or_cache,
     setup=_prepare_etcray,
@@ -129,8 +131,9 @@ VERSUS_REDIS = VersusRedis(
         Plot("bars", x="operation", lines=("store",), y="latency_ms_p50"),
     ],
     caption=(
-        "Redis is one server with `appendfsync always` and no replica; its limiter is GCRA in Lua. The "
-        "callers are tasks of one process, and share one asyncio client and one key of the limiter. The "
+        "Redis is one server with `appendfsync always` and no replica; its limiter is GCRA in Lua. It "
+        "is measured again beside each number of etcray's `members`. The callers are tasks of one process, "
+        "or of as many as `processes` says, and share its asyncio client and one key of the limiter. The "
         "cache has 1,000 JSON values of 256 bytes with a TTL. etcray's client answers `cached-read` from "
         "memory, and also `refused`, for which it asks the store once a second."
     ),

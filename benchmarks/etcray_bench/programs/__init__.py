@@ -3,6 +3,7 @@
     python -m etcray_bench.programs kills      # 100,000 items through map and a queue, 20 kills each
     python -m etcray_bench.programs waiters    # 2,500 waiters on 3 permits
     python -m etcray_bench.programs tasks      # short tasks that are given a client, beside an actor
+    python -m etcray_bench.programs calls      # puts and gets of asyncio callers, beside another version
     python -m etcray_bench.programs soak       # sockets, threads and leases during 100,000 such tasks
     python -m etcray_bench.programs crawler    # a whole program, beside an actor
     python -m etcray_bench.programs adders     # 500 clients add to one counter, with 10 kills

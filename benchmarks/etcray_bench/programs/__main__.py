@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
 import typer
 
@@ -20,6 +20,7 @@ from etcray_bench.programs import (
     adders,
     busy,
     cached_reads,
+    calls,
     crawler,
     kills,
     maps,
@@ -107,6 +108,21 @@ def run_tasks(
     with _cluster() as (cluster, _):
         for line in tasks.compare(cluster, count, turns, before):
             print(line, flush=True)
+
+
+@app.command(name="calls")
+def run_calls(
+    callers: int = typer.Option(64, min=1),
+    seconds: float = typer.Option(2, min=0.1, help="Of each measurement."),
+    turns: int = typer.Option(3, min=1),
+    before: Annotated[
+        Path | None,
+        typer.Option(callback=_checkout, help="A checkout of another version, which gets its own cluster."),
+    ] = None,
+) -> None:
+    """Measure plain puts and gets of asyncio tasks that share a client."""
+    for line in calls.compare(callers, seconds, turns, before):
+        print(line, flush=True)
 
 
 @app.command(name="soak")
