@@ -68,8 +68,10 @@ def _steps_of(child: subprocess.Popen[bytes]) -> Iterator[Step]:
     assert child.stdout is not None
     with child.stdout:
         try:
-            while isinstance(step := pickle.load(child.stdout), str):
+            step: Step = pickle.load(child.stdout)
+            while isinstance(step, str):
                 yield step
+                step = pickle.load(child.stdout)
         except (EOFError, pickle.UnpicklingError):
             step = RayError(f"the process that joins Ray ended with code {child.wait()}")
     yield step
