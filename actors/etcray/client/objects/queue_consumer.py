@@ -6,7 +6,8 @@ costs one round trip per `get`. Consumers that collide spread out over the head 
 substitutes in case their first choice is gone. Once a second each consumer also moves due items to `ready/`
 and takes back those of dead consumers: a queue has no process of its own.
 
-A claim takes items of one priority, and fails if an item of a higher one is ready.
+A claim takes items of one priority, and fails if an item of a higher one is ready. Idle consumers do not race
+for a new item; see `queue_turns`.
 
 Threads may share a `Consumer` without a lock: its cursor and candidates are hints that the store checks.
 """
@@ -63,6 +64,7 @@ from etcray.client.objects.queue_states import (
     Holder,
     State,
 )
+from etcray.client.objects.queue_turns import VIEW_KEYS_MAX, View, Winner
 from etcray.client.results import KeyValue, RangeResult
 from etcray.client.values import prefix_end
 
@@ -78,7 +80,8 @@ PAGE_KEYS_MAX: Final = 400
 FRESH_SECONDS: Final = 0.25
 """A failed claim counts as contention only if its candidates were read less than this long ago."""
 EMPTIED_SECONDS: Final = 0.05
-"""For so long after a claim has emptied the queue, shared `get`s watch from its revision without a read."""
+"""For so long after a claim has emptied the queue, workers and shared `get`s watch from its revision without
+a read."""
 HOLDERS_MAX: Final = 16
 WINDOW_KEYS: Final = 2_048
 """etcd visits every key of a range to count them, whatever the limit. So the range of a long queue is
@@ -113,6 +116,8 @@ class _Head:
     wake_at: float
     """When to read again, if the page is empty."""
     active_keys: int = 0
+    view: View | None = None
+    """That of a consumer that stands by."""
 
     def wakes_drainer(self, layout: Layout, event: WatchEvent) -> bool:
         """Note the event, and return whether an item may have come, or the last one may be finished."""
@@ -150,6 +155,8 @@ class Consumer:
         self._high_ns: int | None = None
         self._emptied: RangeResult | None = None
         """What a claim has read, if it has left nothing ready."""
+        self._winner: Winner | None = None
+        """None unless this consumer has lost its last claim."""
 
     def __del__(self) -> None:
         for holder in self._holders:
@@ -181,12 +188,8 @@ class Consumer:
             candidates = ()
         while limit := demand.limit():
             if not candidates:
-                emptied, self._emptied = self._emptied, None
-                is_fresh = context.clock() < min(self._read_at + EMPTIED_SECONDS, self._maintain_at)
-                if emptied is not None and is_fresh and demand.is_single:
-                    head = _Head(emptied, self._maintain_at)
-                else:
-                    head = yield from self._read_head(context, limit)
+                may_idle = context.clock() < deadline and not drains
+                head = yield from self._find_head(context, demand, limit, may_idle)
                 candidates = head.page.kvs
             if not candidates:
                 if context.clock() >= deadline:
@@ -224,18 +227,33 @@ class Consumer:
             demand.before_wait()
             if not demand.limit():
                 return []
+            seconds = max(0.0, min(deadline, head.wake_at) - context.clock())
+            if head.view is not None:
+                return (yield from self._stand_by(context, head.view, head.page.revision, seconds))
             events = yield Wait(
                 layout.active if drains else layout.ready,
                 prefix_end(layout.scheduled),
                 head.page.revision,
-                max(0.0, min(deadline, head.wake_at) - context.clock()),
+                seconds,
                 partial(head.wakes_drainer, layout) if drains else lambda event: not event.is_delete,
             )
         finally:
             demand.is_waiting = False
         self._read_at = context.clock()
+        if any(event.key.startswith(layout.scheduled) for event in events):
+            self.rewind()
         arrived = {e.key: e.kv for e in events if e.key.startswith(layout.ready) and not e.is_delete}
         return [arrived[key] for key in sorted(arrived)]
+
+    def _stand_by(self, context: Context, view: View, revision: int, seconds: float) -> Steps[list[KeyValue]]:
+        holder, layout = self._current_holder(context), self._layout
+        turn = partial(view.seconds_to_turn, holder.name if holder else b"")
+        yield Wait(
+            layout.active, prefix_end(layout.scheduled), revision, seconds, view.note, seconds_left=turn
+        )
+        self._read_at, self._winner = context.clock(), view.winner
+        self.rewind()  # only the view knows of the delayed items that have come
+        return view.ready
 
     def close(self, context: Context, *, has_failed: bool = False) -> Steps[None]:
         """Unless the consumer `has_failed`, the attempts of its items do not count."""
@@ -283,8 +301,22 @@ class Consumer:
             span = (self._high_ns or context.wall_ns()) - first
             self._high_ns = first + 1 + span * WINDOW_KEYS // page.count if first and span > 0 else None
 
-    def _read_head(self, context: Context, limit: int) -> Steps[_Head]:
+    def _find_head(self, context: Context, demand: Demand, limit: int, may_idle: bool) -> Steps[_Head]:
+        emptied, self._emptied = self._emptied, None
+        holder, winner = self._current_holder(context), self._winner
+        if may_idle and winner is not None and holder is not None and not holder.may_hold_items:
+            return (yield from self._read_head(context, limit, winner))
+        is_fresh = context.clock() < min(self._read_at + EMPTIED_SECONDS, self._maintain_at)
+        if emptied is not None and is_fresh and (demand.is_single or (may_idle and self._policy.is_shared)):
+            return _Head(emptied, self._maintain_at)
+        return (yield from self._read_head(context, limit, None))
+
+    def _read_head(self, context: Context, limit: int, winner: Winner | None) -> Steps[_Head]:
+        """With a `winner`, the consumer stands by, and needs keys where others need only their number."""
         layout = self._layout
+        survey = (
+            partial(Range, keys_only=True, limit=VIEW_KEYS_MAX) if winner else partial(Range, count_only=True)
+        )
         if context.clock() < self._maintain_at and not self._was_empty:
             (page,) = yield from steps.read(context, self._head(limit))
             self._note(context, page)
@@ -293,18 +325,16 @@ class Consumer:
         self._low = layout.ready
         has_maintained = False
         while True:
-            is_narrowed, now = self._high_ns is not None, context.wall_ns()
+            is_narrowed, now, asked_at = self._high_ns is not None, context.wall_ns(), context.clock()
             horizon = layout.scheduled + stamp(now + int(MAINTENANCE_SECONDS * SECOND_NS))
             page, soon, later, active, owners, consumers = yield from steps.read(
                 context,
                 self._head(limit),
                 Range(layout.scheduled, horizon, limit=BATCH_ITEMS_MAX),
-                Range(
-                    layout.scheduled, layout.scheduled + stamp(now + delay_ns(IDLE_SECONDS)), count_only=True
-                ),
-                Range(layout.active, prefix=True, count_only=True),
+                survey(layout.scheduled, layout.scheduled + stamp(now + delay_ns(IDLE_SECONDS))),
+                survey(layout.active, prefix=True),
                 Range(layout.owners, prefix=True, count_only=True),
-                Range(layout.consumers, prefix=True, count_only=True),
+                survey(layout.consumers, prefix=True),
             )
             self._note(context, page)
             due = [pair for pair in soon if time_in(pair.key, layout.scheduled) <= now]
@@ -320,9 +350,13 @@ class Consumer:
             elif page.kvs or not is_narrowed:
                 next_due = time_in(soon.kvs[0].key, layout.scheduled) if soon.kvs else now + SECOND_NS
                 self._maintain_at = context.clock() + min(MAINTENANCE_SECONDS, (next_due - now) / SECOND_NS)
-                is_idle = not (active.count or later.count or has_work)
-                wake_at = context.clock() + IDLE_SECONDS if is_idle else self._maintain_at
-                return _Head(page, wake_at, active.count)
+                # A view follows the keys that it was given. Any others have to be read again soon.
+                must_poll = has_work or any(found.count > len(found.kvs) for found in (active, later))
+                wake_at = self._maintain_at if must_poll else context.clock() + IDLE_SECONDS
+                view = winner and View(
+                    context, layout, winner, (*consumers, *active, *later), asked_at, wake_at
+                )
+                return _Head(page, wake_at, active.count, view)
 
     # --- claiming ---------------------------------------------------------------------------------
 
@@ -473,6 +507,7 @@ class Consumer:
             is_known = True
         finally:
             holder.forget(mine, is_settled=is_known)
+        self._winner = None if deliveries else Winner(b"", claims[0][0].mod_revision)
         has_collided = is_fresh and not all(won[:limit])
         self._spread = min(self._spread * 2, SPREAD_MAX) if has_collided else max(self._spread * 0.8, 1.0)
         return [] if holder.state in (State.CLOSED, State.RELEASING) else deliveries
