@@ -33,6 +33,7 @@ from etcray.client.objects.queue_settlement import Done, Failed, Released, settl
 from tests.client.objects.attempts import attempts_of
 from tests.client.objects.interleaving import World
 from tests.client.objects.restoring import RestoringWorld
+from tests.client.objects.waits import Waits
 from tests.suites import seeds
 from tests.upgrade.releases import RELEASED
 
@@ -42,6 +43,7 @@ TTL, ATTEMPTS, COUNT = 3_600, 2, 24
 MODULES = ("queue_items", "queue_calls", "queue_consumer")
 PREFIX, POLICY = b"/etcray/queues/q/", queue_items.policy_of(3_600, 0.02)
 QUOTA, PADDING = 40_000, "x" * 2_000
+WAIT_SECONDS = 10
 FINAL = ("done", "failed", "cancelled")
 
 
@@ -69,13 +71,16 @@ class Scenario:
     """Items are put in threes. Each settlement also writes a line below /log/. That is the simulation's
     record, and a restore takes it back together with the queue."""
 
-    def __init__(self, world, restores=0):
+    def __init__(self, world, restores=0, idlers=0):
         self.world, self.layout, self.restores_left = world, Layout(PREFIX), restores
+        self.idlers = idlers
+        """With further consumers, items come so slowly that the queue is often empty."""
         self.ids, self.answers = {}, {}
         """By each item's number: its id, and the first final state that anybody was told."""
+        self.told_at = {}
         self.epoch = self.refusals = 0
         """The epoch grows with each restore, which voids what was said before."""
-        self.versions = set()
+        self.versions, self.awaited = set(), set()
 
     @property
     def is_over(self):
@@ -84,12 +89,14 @@ class Scenario:
     def told(self, epoch, number, state):
         if epoch == self.epoch and (state in FINAL or number in self.answers):
             assert self.answers.setdefault(number, state) == state
+            self.told_at.setdefault((epoch, number), self.world.now)
 
     def produce(self, context):
-        """Two producers submit the same items."""
+        """Two producers submit the same items, and wait for them."""
+        waits = Waits(self.world, context, self.layout)
         while not self.is_over:
             first, epoch = next((one for one in range(0, COUNT, 3) if one not in self.ids), None), self.epoch
-            yield Pause(0.1 if first is None else 0.0)
+            yield Pause(0.1 if first is None else 0.4 if self.idlers else 0.0)
             if first is None:
                 continue
             try:
@@ -103,6 +110,20 @@ class Scenario:
                 continue
             if epoch == self.epoch:
                 self.ids.update(enumerate(ids, first))
+                for number, item_id in enumerate(ids, first):
+                    self.world.start(self.wait(waits, epoch, number, item_id))
+
+    def wait(self, waits, epoch, number, item_id):
+        """A waiter learns of an end soon after anybody has."""
+        deadline = self.world.now + WAIT_SECONDS
+        status = yield from waits.status_at_end(item_id, WAIT_SECONDS)
+        if epoch == self.epoch:
+            assert (status.state != "unknown", status.result in (None, number)) == (True, True)
+            assert status.state in FINAL or self.world.now >= deadline
+            self.awaited.add(status.state)
+            if status.state in FINAL:
+                self.told(epoch, number, status.state)
+                assert self.world.now < max(self.told_at[epoch, number], deadline - WAIT_SECONDS) + 3
 
     def submit(self, context, first):
         """Even threes rely on their ids. Odd ones have a guard of their own, so they can be cancelled."""
@@ -255,6 +276,7 @@ class Scenario:
             world.start(self.observe(world.context()))
         world.start(self.restore(world.context()))
         consumers = [world.start(self.consume(world.context(), *one)) for one in (current, released) * 2]
+        consumers += (world.start(self.consume(world.context(), *current)) for _ in range(self.idlers))
         victims = consumers[:2]
 
         def kill_sometimes():
@@ -266,12 +288,25 @@ class Scenario:
         world.start(self.look_again(world.context()))
         world.run()
         assert (len(self.answers), self.versions) == (COUNT, {"new", "released"})
+        assert "done" in self.awaited
         self.check_view(directory)
 
 
 @pytest.mark.parametrize("seed", seeds(1, long=25))
 def test_every_item_ends_in_exactly_one_state(kv, seed, released, tmp_path):
     Scenario(World(kv, seed, faults=0.1)).run(released, tmp_path)
+
+
+@pytest.mark.parametrize("seed", seeds(1, long=25))
+def test_so_it_does_while_idle_consumers_take_turns(timed, seed, released, tmp_path, monkeypatch):
+    def stand_by(*arguments, real=queue_consumer.Consumer._stand_by):
+        found.append((yield from real(*arguments)))
+        return found[-1]
+
+    found = []
+    monkeypatch.setattr(queue_consumer.Consumer, "_stand_by", stand_by)
+    Scenario(World(timed, seed, faults=0.1), idlers=3).run(released, tmp_path)
+    assert {bool(items) for items in found} == {True, False}
 
 
 @pytest.mark.parametrize("seed", seeds(1, long=25))
