@@ -183,7 +183,7 @@ def _locate(
 
 def _keys_of(names: Collection[bytes], keys: Iterable[bytes]) -> dict[bytes, bytes]:
     """For each name, the one of these keys that holds its item."""
-    found = {}
+    found: dict[bytes, bytes] = {}
     for key in keys:
         if count_in(key) > 1:
             found |= {name: key for name in names if holds(key, name)}
