@@ -108,12 +108,9 @@ def _serve(callers: int, seconds: float) -> None:
             3, 1, name=f"calls-{os.getpid()}", data_dir=directory, listen="127.0.0.1:0"
         ) as cluster,
     ):
-        try:
-            for line in sys.stdin:
-                measured = asyncio.run(_measure(list(cluster.endpoints), line.strip(), callers, seconds))
-                print(RESULT + json.dumps(measured), flush=True)
-        finally:
-            cluster.stop(accept_data_loss=True)
+        for line in sys.stdin:
+            measured = asyncio.run(_measure(list(cluster.endpoints), line.strip(), callers, seconds))
+            print(RESULT + json.dumps(measured), flush=True)
 
 
 if __name__ == "__main__":
