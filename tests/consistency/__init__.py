@@ -4,6 +4,7 @@ A history is the clients' requests and responses with their times, and the compl
 
     history            the records; needs neither protobuf nor Ray, so the simulation can use it
     additions          turns additions to a counter into transactions, for both checkers
+    shared_calls       a dictionary's concurrent calls, and the requests that they have to equal
     revision_checker   exact and fast, because it orders operations by their revisions
                        (replay: the expected responses; assignment: writes without a response;
                        verdict: the kinds of violations)

@@ -28,6 +28,7 @@ from tests.consistency.recorder import Clients, Truth
 from tests.consistency.revision_checker import check_revisions
 from tests.consistency.running import RunningCluster
 from tests.consistency.search_checker import check_windows
+from tests.consistency.shared_calls import PREFIX, as_requests
 
 FAULTS: Final = (
     "kill",
@@ -100,6 +101,8 @@ class Result:
     told: list[str] = field(default_factory=list)
     """Each fault, in order."""
     revisions: int = 0
+    shared_revisions: int = 0
+    """Those with the writes of several calls of a dictionary."""
     watch_breaks: int = 0
     compactions: int = 0
     """Those that `Plan.compaction_seconds` asked for."""
@@ -133,7 +136,11 @@ class Campaign:
             directory, plan.nodes, plan.gateways, plan.mistake, plan.transport, plan.cache_bytes
         )
         self.clients = Clients(
-            self.cluster.endpoints, plan.seed, plan.clients, pause_seconds=plan.pause_seconds
+            self.cluster.endpoints,
+            plan.seed,
+            plan.clients,
+            pause_seconds=plan.pause_seconds,
+            shares_calls=True,
         )
         self.truth = Truth(self.cluster.endpoints)
         self.faults = Faults(self.cluster, self.clients, self.truth, plan.seed)
@@ -216,16 +223,21 @@ class Campaign:
         self.result.members_agree = not self.dumps.differing
         self.result.revisions = self.dumps.revision
 
+    def _operations(self) -> list[Operation]:
+        events = self.truth.events
+        operations = as_requests(as_transactions(self.clients.operations, events), events)
+        return name_sources(operations, self.faults.restarts)
+
     def check(self) -> None:
         """Both checkers, on what was recorded."""
         began = time.monotonic()
         result = self.result
-        operations = name_sources(
-            as_transactions(self.clients.operations, self.truth.events), self.faults.restarts
-        )
+        operations = self._operations()
         verdict = check_revisions(operations, self.truth.events)
         report = check_windows(operations, self.truth.events, verdict.applied, EVERYTHING)
         result.counts = dict(verdict.counts)
+        sets = Counter(one.revision for one in self.truth.events if one.key.startswith(PREFIX.encode()))
+        result.shared_revisions = sum(count > 1 for count in sets.values())
         result.violations = [str(violation) for violation in verdict.violations]
         result.windows, result.window_operations = report.windows, report.operations
         result.windows_undecided = report.undecided
@@ -235,9 +247,7 @@ class Campaign:
 
     def save_history(self, path: Path) -> None:
         """For `python -m tests.consistency.again FILE`."""
-        operations = name_sources(
-            as_transactions(self.clients.operations, self.truth.events), self.faults.restarts
-        )
+        operations = self._operations()
         path.write_bytes(pickle.dumps((operations, self.truth.events)))
 
 
@@ -301,7 +311,7 @@ def describe(result: Result) -> str:
         ("members", "compiled" if result.is_compiled else "not compiled"),
         ("operations", f"{counts['operations']:,} in {result.seconds} s"),
         ("of unknown outcome", f"{counts['unknown']}, {counts['unknown_applied']} of them applied"),
-        ("revisions", f"{result.revisions:,}"),
+        ("revisions", f"{result.revisions:,}, {result.shared_revisions:,} of them shared by calls"),
         ("faults", ", ".join(f"{count} {kind}" for kind, count in sorted(result.faults.items()))),
         ("by revision", f"{len(result.violations)} violations"),
         (

@@ -31,6 +31,7 @@ from tests.consistency.history import (
 )
 from tests.consistency.messages import METHODS, AnswerReader, encode, event_of, outcome_of_error
 from tests.consistency.mix import EVERYTHING, Mix
+from tests.consistency.shared_calls import SharedCalls
 
 DEADLINE_SECONDS: Final = 3.0
 """After so long a client does not wait any more."""
@@ -59,8 +60,11 @@ class Clients:
         count: int,
         connections: int = 2,
         pause_seconds: float = 0.0,
+        shares_calls: bool = False,
     ) -> None:
-        """Each client pauses for so long after an answer."""
+        """Each client pauses for so long after an answer. With `shares_calls`, some of its turns are a
+        burst of a dictionary's calls."""
+        self._shared = SharedCalls(endpoints, seed, DEADLINE_SECONDS) if shares_calls else None
         self._endpoints = endpoints
         self._pause_seconds = pause_seconds
         self._random = random.Random(f"clients {seed}")
@@ -82,6 +86,8 @@ class Clients:
         self._failure: BaseException | None = None
 
     async def open(self) -> None:
+        if self._shared is not None:
+            await self._shared.open()
         for number in range(len(self._lines)):
             self._spawn(self._keep_connected(number))
         self._spawn(self._sweep())
@@ -93,6 +99,8 @@ class Clients:
         for line in self._lines:
             if line is not None:
                 line.close()
+        if self._shared is not None:
+            await self._shared.close()
 
     def run(self) -> None:
         """Go on, until `stop`."""
@@ -181,7 +189,17 @@ class Clients:
             else:
                 self._next(number, line, client)
 
-        self._send(line, client, self.mix.request(client), on_end)
+        if self._shared is not None and self._shared.is_next():
+            self._under_way += 1
+            self._spawn(self._burst(self._shared, client, on_end))
+        else:
+            self._send(line, client, self.mix.request(client), on_end)
+
+    async def _burst(self, shared: SharedCalls, client: int, then: Callable[[Operation], object]) -> None:
+        operations = await shared.burst(client)
+        self._under_way -= 1
+        self.operations += operations
+        then(operations[-1])
 
     def _go_on(self, number: int, client: int) -> None:
         """After its pause. Its connection may be another one by now, or none."""

@@ -51,6 +51,7 @@ def test_a_history_under_faults_is_strictly_serializable(
     assert result.ok, campaign.describe(result)
     assert result.is_compiled == is_compiled(), "CI runs this on the wheel, and so must the members"
     assert result.counts["operations"] >= plan.operations
+    assert result.shared_revisions > 0
     assert set(result.faults) == set(plan.faults)
     assert result.comparisons >= len(faults)
     assert result.windows > result.windows_undecided
