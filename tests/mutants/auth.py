@@ -8,6 +8,11 @@ _ACCESS = "tests/storage/machine/test_access.py"
 _AUTH = "tests/storage/machine/test_auth.py"
 _PASSWORDS = "tests/gateway/test_passwords.py"
 _HOLES = "tests/storage/machine/test_auth_vulnerabilities.py"
+_LOST_PERMISSION = tuple(
+    "tests/gateway/watch/test_permissions.py::"
+    f"test_no_event_reaches_a_user_who_has_lost_the_permission[{seed}]"
+    for seed in range(4)
+)
 
 MUTANTS = (
     Mutant(
@@ -104,13 +109,13 @@ MUTANTS = (
                 "self._dispatcher.start(self.when_auth_changed())",
             ),
         ),
-        ("tests/gateway/watch/test_permissions.py",),
+        _LOST_PERMISSION,
     ),
     Mutant(
         "a gateway keeps cached permissions after its own auth command",
         "W13",
         (Edit("AuthService._propose", "self._context.readers.forget()", "pass"),),
-        ("tests/gateway/watch/test_permissions.py",),
+        _LOST_PERMISSION,
     ),
     Mutant(
         "a proxy's certificate is the user of a JSON request",
