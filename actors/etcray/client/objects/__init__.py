@@ -26,7 +26,6 @@ Protocols are pure generators of `core.steps`, which tests interleave under a se
     queue_items      the keys of a queue; queue_consumer claims items; queue_calls does everything else
     queue_states     the states of a delivery and of a consumer; queue_settlement ends an attempt
     queue_turns      which idle consumer claims a new item
-    queue_turns      which idle consumer claims a new item
     queue_status     the status and cancellation of single items; queue_waits waits for their results
     queue_listing    the items in one state, a page at a time
     queue_batches    puts and acknowledgements of concurrent callers in one transaction
