@@ -283,3 +283,39 @@ def test_calls_are_linearizable_under_cancellations_timeouts_and_lost_answers(kv
         calls += [(places[value] + (value is not None), *times) for one, value, *times in reads if one == key]
         for (place, _, ended), (other_place, began, _) in itertools.permutations(calls, 2):
             assert ended > began or place <= other_place
+
+
+@pytest.mark.parametrize("iterations", range(4))
+def test_tasks_can_write_while_they_handle_the_cancellation_of_all_tasks(local, iterations):
+    """`asyncio.run` cancels all tasks when it ends, and the runner is one of them."""
+
+    async def program(client):
+        def cancel_all(left):
+            if left:
+                loop.call_soon(cancel_all, left - 1)
+                return
+            for task in asyncio.all_tasks() - {main}:
+                task.cancel()
+
+        async def cancel_after_the_first_batch(call, send):
+            answer = await send(call)
+            if asyncio.current_task() not in tasks and next(batches) == 0:
+                loop.call_soon(cancel_all, iterations)
+            return answer
+
+        async def work(name):
+            try:
+                while True:
+                    await entries.set(name, "running")
+            finally:
+                await entries.set(f"{name} has ended", True)
+
+        entries, batches = client.dict("/d/"), itertools.count()
+        loop, main = asyncio.get_running_loop(), asyncio.current_task()
+        intercept(client, cancel_after_the_first_batch)
+        tasks = [asyncio.create_task(work(name)) for name in "abcd"]
+        _, pending = await asyncio.wait(tasks, timeout=10)
+        assert not pending
+        assert len(await entries.get_many(f"{name} has ended" for name in "abcd")) == 4
+
+    run(local, program)

@@ -75,14 +75,24 @@ class AsyncRunner:
 
     def __init__(self) -> None:
         self._task: asyncio.Task[None] | None = None
+        self._next: Callable[[], Coroutine[Any, Any, None]] | None = None
+        """The work that has come while the task was being cancelled."""
 
     def start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """`asyncio.run` cancels the task with all others, which may still call this while they end."""
         if self._task is None or self._task.done():
-            self._task = spawn(work)
+            self._task, self._next = spawn(work), None
+        elif self._task.cancelling() and self._next is None:
+            self._next = work
+            self._task.add_done_callback(self._start_next)
+
+    def _start_next(self, ended: asyncio.Task[None]) -> None:
+        if ended is self._task and self._next is not None:
+            self.start(self._next)
 
     def cancel(self) -> bool:
         """Returns whether that is possible."""
-        task, self._task = self._task, None
+        task, self._task, self._next = self._task, None, None
         if task is not None:
             task.cancel()
         return True
