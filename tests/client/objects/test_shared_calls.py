@@ -319,3 +319,23 @@ def test_tasks_can_write_while_they_handle_the_cancellation_of_all_tasks(local, 
         assert len(await entries.get_many(f"{name} has ended" for name in "abcd")) == 4
 
     run(local, program)
+
+
+def test_reads_whose_shared_response_is_too_large_for_the_timeout_go_alone(local):
+    async def program(client):
+        async def slow_link(call, send):
+            if call.request.count(b"/large") > 1:
+                timeouts.append(call)
+                assert len(timeouts) <= 2, "a batch has asked again"
+                raise NotAnsweredError(Code.DEADLINE_EXCEEDED, "injected")
+            return await send(call)
+
+        entries, queue, timeouts = client.dict("/d/"), client.queue("q"), []
+        names = [f"large{number}" for number in range(4)]
+        await entries.set_many(zip(names, range(4), strict=True))
+        intercept(client, slow_link)
+        assert await asyncio.gather(*map(entries.get, names)) == [0, 1, 2, 3]
+        assert {one.state for one in await asyncio.gather(*map(queue.status, names))} == {"unknown"}
+        assert len(timeouts) == 2
+
+    run(local, program)

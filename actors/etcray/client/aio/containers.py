@@ -55,7 +55,8 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
     async def _pair(self, key: str) -> KeyValue | None:
         context, full = self._context, self._key(key)
         together, alone = partial(updates.get_parts, context), partial(expiry.get, context, full)
-        return await batching.share(self._client, ("get", self._prefix), together, Part(full), alone)
+        part = Part(full, is_read=True)
+        return await batching.share(self._client, ("get", self._prefix), together, part, alone)
 
     async def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
         return await self._run(updates.snapshot(self._context, self._prefix, keys_only=keys_only))

@@ -23,7 +23,7 @@ def _look_all(context: Context, layout: Layout, parts: Sequence[Part[Look]]) -> 
 
 async def look(client: AsyncCaller, layout: Layout, one: Look) -> Found:
     escaped(one.id)  # a bad id must not fail a batch
-    context, part = client._objects, Part(one, operations=GROUPED_ITEMS_MAX // LOOK_ITEMS_MAX)
+    context, part = client._objects, Part(one, operations=GROUPED_ITEMS_MAX // LOOK_ITEMS_MAX, is_read=True)
     together, alone = partial(_look_all, context, layout), partial(queue_status.look, context, layout, one)
     return await batching.share(client, (layout.prefix, Look), together, part, alone)
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
 from etcray.client.core.steps import GROUPED_ITEMS_MAX, VALUE_BYTES_MAX, Steps
-from etcray.client.errors import EtcrayError
+from etcray.client.errors import EtcrayError, NotAnsweredError, UnavailableError
 
 T = TypeVar("T")
 
@@ -31,6 +31,8 @@ class Part(Generic[T]):
     operations: int = 1
     key: bytes | None = None
     """No other part of its batch has this key."""
+    is_read: bool = False
+    """Unanswered reads go alone: their shared response may be too large to arrive within the timeout."""
     has_left: bool = False
     """Whether its caller has stopped waiting."""
 
@@ -86,6 +88,8 @@ def supervised(
                 note_failure()
                 if all(part.has_left for part in parts):
                     raise
+                if parts[0].is_read and isinstance(error, NotAnsweredError | UnavailableError):
+                    return [ALONE] * len(parts)
                 step = protocol.throw(error)
             else:
                 step = protocol.send(result)
