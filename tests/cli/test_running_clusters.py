@@ -16,8 +16,10 @@ from etcray.cli.main import app
 from etcray.cluster import Cluster
 from etcray.errors import NotBackedUpError
 from etcray.operations import stopping
-from etcray.protocol.history import BackupReply
+from etcray.operations.backing_up import last_backup_warning
+from etcray.protocol.history import NO_LAST_BACKUP, BackupReply
 from etcray.protocol.status import ClusterStatus, HistoryReport, MemberReport, SupervisorReport
+from etcray.runtime import run_file
 from etcray_storage.protocol.types import ClusterId, Index, MemberId, Term
 
 COMMON: dict[str, Any] = {
@@ -103,6 +105,26 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Recorded:
     monkeypatch.setattr("etcray.runtime.ray_connection.check_reachable", lambda _address: None)
     monkeypatch.setattr("etcray.cli.cluster.through_ray._needs_child", lambda: False)
     return recorded
+
+
+def test_down_says_if_the_last_backup_has_failed(cluster, tmp_path, monkeypatch):
+    def stop() -> None:
+        with log.open("a") as file:
+            file.write(f'2027-01-01T00:00:01.000Z history trouble reason="{NO_LAST_BACKUP}: full"\n')
+
+    (log := tmp_path / "history.log").write_text(
+        f'2027-01-01T00:00:00.000Z history trouble reason="{NO_LAST_BACKUP}: earlier"\n'
+    )
+    monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path))
+    launcher = {"process_id": 0, "process_started": 0.0, "is_command": False}
+    run_file.write(run_file.RunRecord(name="jobs", data_directory=str(tmp_path), **launcher))
+    cluster.stop = stop
+    done = CliRunner().invoke(app, ["down", "--name=jobs"], catch_exceptions=False)
+    assert [line for line in done.stderr.splitlines() if "warning" in line] == [
+        "warning: no backup at the stop: full"
+    ]
+    assert last_backup_warning(autoscaled(backup_directory="/b")) == ""
+    assert last_backup_warning(replace(autoscaled(backup_directory="/b"), leader=0)).endswith("no leader")
 
 
 def autoscaled(revision: int = 9, data: str = "/data", **backups: Any) -> ClusterStatus:

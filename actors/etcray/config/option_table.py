@@ -82,7 +82,7 @@ class BackupOptions:
     )
     is_continuous: bool | None = option(
         SWITCH,
-        "Also back up every few seconds while anything changes, and at a clean stop.",
+        "Also back up every few seconds while anything changes.",
         "false",
         name="backup-continuous",
         changeable=True,

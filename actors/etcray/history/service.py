@@ -39,6 +39,7 @@ from etcray.history.replication.peers import NoteRequests, PeerCall, Peers, deco
 from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import (
     EVERYTHING,
+    NO_LAST_BACKUP,
     BackupReply,
     CopyStatus,
     HistoryStatus,
@@ -434,10 +435,9 @@ class HistoryService:
         return opened.backups.make(directory, keep, takes_over=takes_over)
 
     def finish_backups(self) -> None:
-        """Make the last continuous backup. Call before a clean stop, once the gateways accept no more
-        writes."""
+        """Make the last backup. Call before a clean stop, once the gateways accept no more writes."""
         if (opened := self._opened) is not None and (problem := opened.backups.finish()):
-            opened.log.note("trouble", reason=f"no backup at the stop: {problem}")
+            opened.log.note("trouble", reason=f"{NO_LAST_BACKUP}: {problem}")
 
     def erase(self, request: EraseRequest) -> EraseReply:
         """Remove past values permanently."""

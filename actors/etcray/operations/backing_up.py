@@ -39,17 +39,31 @@ def wait_for_continuous_backups(status: Callable[[], ClusterStatus]) -> None:
     """Runs before a stop. A history that is still starting cannot make the last backup, so this waits up to
     `HISTORY_START_SECONDS` for it. Logs a warning if the last writes will probably not be backed up."""
     deadline = time.monotonic() + HISTORY_START_SECONDS
-    while (history := (now := status()).history) is not None and history.backup_is_continuous:
-        if history.backup_time_ms and not history.backup_problem and history.phase == "serving":
-            break
-        if history.backup_problem or not now.leader or now.is_history_down or time.monotonic() > deadline:
-            why = history.backup_problem or (
-                "the history does not run" if now.leader else "there is no leader"
-            )
-            warning = f"warning: the last writes may not be in {history.backup_directory}: {why}"
+    while (history := (now := status()).history) is not None and history.backup_directory:
+        if warning := last_backup_warning(now, has_waited=time.monotonic() > deadline):
             logging.getLogger("etcray").warning(warning)
             break
+        if history.backup_time_ms and history.phase == "serving":
+            break
         time.sleep(0.1)
+
+
+def last_backup_warning(status: ClusterStatus, *, has_waited: bool = False) -> str:
+    """Says why a stop now would probably not make its backup; empty if it would, or has none to make."""
+    history = status.history
+    if history is None or not history.backup_directory:
+        return ""
+    if history.backup_problem:
+        why = history.backup_problem
+    elif not status.leader:
+        why = "there is no leader"
+    elif status.is_history_down:
+        why = "the history does not run"
+    elif has_waited:
+        why = "the first backup is not finished"
+    else:
+        return ""
+    return f"warning: the last writes may not be in {history.backup_directory}: {why}"
 
 
 def _active_copy(cluster: str) -> Any:

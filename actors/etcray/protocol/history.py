@@ -9,6 +9,8 @@ import msgspec
 EVERYTHING: Final = (b"\0", b"")
 """All keys, as an interval."""
 
+NO_LAST_BACKUP: Final = "no backup at the stop"
+"""Begins the reason of the event that `etcray down` looks for."""
 SILENT_SECONDS: Final = 5.0
 """A copy that has not answered for so long is not used. Ray may take a minute to declare its node dead."""
 

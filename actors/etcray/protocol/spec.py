@@ -198,7 +198,7 @@ class BackupPlan(msgspec.Struct, frozen=True, kw_only=True):
     keep: int | None = None
     """The number of backups to keep; None keeps all."""
     is_continuous: bool = False
-    """Also back up every few seconds while anything changes, and at a clean stop."""
+    """Also back up every few seconds while anything changes."""
 
     def is_overdue(self, age_seconds: float) -> bool:
         """Whether the newest backup is too old. The next one may take one interval, and at least a minute."""

@@ -24,6 +24,7 @@ from etcray.runtime import state_file
 from etcray_storage.backup.directories import Directory
 from etcray_storage.backup.heartbeat import Heartbeat, read_heartbeat, write_heartbeat
 from etcray_storage.backup.overview import overview_of
+from etcray_storage.history.manifest import HEARTBEAT
 from etcray_storage.protocol import control, versions
 from etcray_storage.protocol.commands import INTERNAL_SESSION, Batch, CommandKind
 from etcray_storage.recovery import lost_quorum
@@ -66,6 +67,8 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> Path:
             wait_for(lambda: service.backup(str(top / "b")).revision == 3, "a backup")
             service.finish_backups()
         fetch(cluster.leader(), top / "snapshot")
+    # The tests' copies stand for one directory at different times. The heartbeat would show them as copies.
+    (top / "b" / HEARTBEAT).unlink()
     return top
 
 

@@ -250,9 +250,12 @@ def test_an_idle_cluster_repairs_its_backup_and_warns_while_one_is_damaged(tmp_p
 
 
 @pytest.mark.slow
-def test_a_clean_stop_backs_up_the_last_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_continuous", [True, False])
+def test_a_clean_stop_backs_up_the_last_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_continuous: bool
+) -> None:
     monkeypatch.setattr(backup_schedule, "CONTINUOUS_SECONDS", 3600)
-    plan = BackupPlan(directory=str(tmp_path / "b"), every_seconds=3600, is_continuous=True)
+    plan = BackupPlan(directory=str(tmp_path / "b"), every_seconds=3600, keep=1, is_continuous=is_continuous)
     with (
         LocalCluster(tmp_path / "members", nodes=1) as cluster,
         serving_history(cluster, tmp_path / "history", plan) as service,
@@ -261,6 +264,7 @@ def test_a_clean_stop_backs_up_the_last_writes(tmp_path: Path, monkeypatch: pyte
         cluster.open_session(SESSION)
         cluster.put(SESSION, 1, b"key", b"1")
         service.finish_backups()
+    assert len(list((tmp_path / "b").glob("backup-*.json"))) == 2, "it displaces no scheduled backup"
     assert find(tmp_path / "b", Point(), str).revision == 2
 
 
@@ -283,7 +287,7 @@ def test_only_a_stop_that_backs_up_every_write_leaves_no_disks_to_wait_for(
                     monkeypatch.setattr(backup_schedule.Schedule, "step", failing)
                 service.finish_backups()
             assert overview_of(where).has_stopped
-            assert overview_of(where).nodes == (() if last_backup == "made" else nodes)
+            assert overview_of(where).nodes == (nodes if last_backup == "failed" else ())
 
 
 @pytest.mark.slow

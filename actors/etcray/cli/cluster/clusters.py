@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from collections.abc import Callable
 from contextlib import redirect_stdout, suppress
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -18,8 +20,12 @@ from etcray.cli.output import columns
 from etcray.errors import ClusterNotFoundError, CommandFailedError, NotBackedUpError, NotReadyError, RayError
 from etcray.launching import finding, survivors
 from etcray.operations import listing
+from etcray.operations.backing_up import last_backup_warning
+from etcray.protocol.history import NO_LAST_BACKUP
 from etcray.runtime import ray_connection, run_file
+from etcray.runtime.log_readers import LocalLogs
 from etcray.runtime.run_file import RunRecord
+from etcray.support.log_files import in_order
 
 DOWN_SECONDS: Final = 90.0
 
@@ -57,10 +63,13 @@ def down(at: Running, *, yes: bool = False) -> None:
     """Signal the `etcray up` process to stop its cluster. If a program launched the cluster, or its launcher
     has left it running, stop it from here. Raises ClusterError."""
     record, is_stopped = run_file.read(at.name), False
+    warning, failed_backup = "", _watch_last_backup(record)
     if at.address is None and record is not None and record.is_command and record.launcher_lives:
         if not yes and not record.ray_directory:  # only a joined Ray can have an autoscaler
             with suppress(ClusterNotFoundError, RayError), at.connected() as cluster:
                 yes = _confirm(cluster._loss_by_stop())
+        if (status := shortcut.status_of(at.name)) is not None:  # the launcher warns only in its own log
+            warning = last_backup_warning(status)
         is_stopped = _end_launcher(record)
     if not is_stopped:
         try:
@@ -75,7 +84,24 @@ def down(at: Running, *, yes: bool = False) -> None:
             raise CommandFailedError(f"{left.summary}. `ray stop` on those machines stops it") from error
         if record is not None and not record.launcher_lives:
             run_file.remove(at.name)
+    if warning := failed_backup() or warning:
+        typer.echo(warning, err=True)
     at.answer({"name": at.name, "stopped": True}, [f"cluster {at.name} is stopped"])
+
+
+def _watch_last_backup(record: RunRecord | None) -> Callable[[], str]:
+    """Returns a function that gives a warning if, since this call, a history on this machine has logged that
+    its last backup failed."""
+    if record is None:
+        return str
+    new_lines = LocalLogs(Path(record.data_directory))
+    new_lines()
+
+    def warning() -> str:
+        reasons = (str(event.fields.get("reason")) for event in in_order(new_lines()))
+        return next((f"warning: {reason}" for reason in reasons if reason.startswith(NO_LAST_BACKUP)), "")
+
+    return warning
 
 
 def _confirm(loss: str) -> bool:

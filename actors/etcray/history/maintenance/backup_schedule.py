@@ -97,12 +97,13 @@ class Schedule:
         return min(due - now, LISTING_SECONDS)
 
     def step(self, *, is_last: bool = False) -> None:
-        """List the location, report what it has, and write a backup if one is needed."""
+        """List the location, report what it has, and write a backup if one is needed. The last step before
+        a stop is that of a continuous plan, whatever the plan is."""
         self._began_at = time.monotonic()
         if not is_last and self._is_still_idle():
             return
         self._is_idle, self._listed_at, self._listed_ms = False, time.monotonic(), wall_ms()
-        location, is_continuous = self._location, self.plan.is_continuous
+        location, is_continuous = self._location, self.plan.is_continuous or is_last
         receipt, generations = self._receipt(), location.survey()
         if not is_last:
             self._verify(generations)
@@ -118,11 +119,11 @@ class Schedule:
             self._found = location.confirm(generations)
             if was_added:
                 location.retain(generations, content, self.plan.keep)
-            if self._needs_backup(generations, content):
+            if self._needs_backup(generations, content, is_last):
                 self._show(generations, content, is_recovered=was_added)
                 self._back_up(generations, content, is_last)
             else:
-                self._is_idle = is_continuous
+                self._is_idle = self.plan.is_continuous
                 self._show(generations, content)
 
     def fail(self, error: Exception, problem: str) -> None:
@@ -184,13 +185,13 @@ class Schedule:
             self._due_at = time.monotonic() + (every - age if age >= 0 else 0)
         return time.monotonic() >= self._due_at
 
-    def _needs_backup(self, generations: Generations, content: Content) -> bool:
+    def _needs_backup(self, generations: Generations, content: Content, is_last: bool) -> bool:
         found = self._found
-        if time.monotonic() < self._not_before:
+        if time.monotonic() < self._not_before and not is_last:
             return False
         if found is None or not self._is_usable(found):
             return True
-        if not self.plan.is_continuous:
+        if not self.plan.is_continuous and not is_last:
             return self._is_due(generations)
         # A warning stays until the next scheduled backup, so an idle cluster with a warning makes one.
         return not content.is_in(found) or (self._is_due(generations) and bool(self._location.warnings))
@@ -202,7 +203,7 @@ class Schedule:
         if is_counted and not is_repair:
             location.warnings.clear()
         # Downloading everything again for each backup would cost too much.
-        compares_sizes = is_remote or plan.is_continuous
+        compares_sizes = is_remote or plan.is_continuous or is_last
         written = location.add(
             generations,
             content,

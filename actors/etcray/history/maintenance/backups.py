@@ -64,7 +64,7 @@ ALARM_SECONDS: Final = 2.0
 ATTEMPTS: Final = 5
 """How often a backup is tried if the members compact its revision before the redacted values are read."""
 LAST_BACKUP_SECONDS: Final = 12.0
-"""How long a stop waits for the last continuous backup. The supervisor ends the process after 15 s."""
+"""How long a stop waits for the last backup. The supervisor ends the process after 15 s."""
 
 LAST_HEARTBEAT_SECONDS: Final = 1.5
 """How long it then waits for the last heartbeat, which only saves the next restore a wait."""
@@ -165,10 +165,10 @@ class Backups:
         return msgspec.structs.replace(status, is_overdue=is_overdue and status.time_ms > 0)
 
     def finish(self) -> str:
-        """Make the last continuous backup before a stop, and end the heartbeat. Returns why the backup
-        failed, or an empty string."""
+        """Make the last backup before a stop, and end the heartbeat. Returns why the backup failed, or an
+        empty string."""
         problem = self._make_last()
-        self._has_every_write = self._plan is not None and self._plan.is_continuous and not problem
+        self._has_every_write = self._plan is not None and not problem
         self._is_finished = True
         if self._plan is not None:
             self._threads.wake("heartbeat")
@@ -216,7 +216,7 @@ class Backups:
         return has_own_names and beat.time_ms <= self._heartbeat_ms
 
     def _make_last(self) -> str:
-        if (plan := self._plan) is None or not plan.is_continuous:
+        if self._plan is None:
             return ""
         self._last = last = Future[str]()
         self._threads.wake("backups")
