@@ -96,7 +96,7 @@ def test_a_worker_finds_its_gateway_while_the_head_is_down(cluster, monkeypatch)
         assert code == 0
         assert text.startswith(f"cluster test still serves at {cluster.address} with m1, m2, m3; m")
         assert "nothing is restarted or replaced" in text
-        assert re.search(r"(?m)^consequences: .*Unknown", text)
+        assert re.search(r"(?m)^consequences: .*cannot be checked", text)
     assert "unsupervised" in CliRunner().invoke(app, ["list"]).stdout
     with pytest.raises(ClusterNotFoundError):
         run("--name=other")

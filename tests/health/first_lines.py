@@ -116,6 +116,9 @@ SENTENCES: dict[str, Action] = {
     r"If this lasts, check the machine of (.+), and read `etcray logs \S+`": (
         lambda op, named, _: op.repair_machines(op.hosts_of(named))
     ),
+    r"Bring back (.+) with the same disks: check their processes, and read `etcray logs \S+`": (
+        lambda op, named, _: op.repair_machines(op.hosts_of(named))
+    ),
     r"If this machine is cut off, the others may still serve: run `etcray status` there": (
         lambda op, _, hosts: _ask_others(op, hosts)
     ),

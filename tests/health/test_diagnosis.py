@@ -98,6 +98,17 @@ def test_a_corrupt_member_is_removed_only_while_no_other_is_down():
     assert "member2" in diagnose([corrupt, kinds.MEMBER_DOWN.found("", "member2", "b")]).step
 
 
+def test_the_head_is_not_asked_for_while_it_answers():
+    unknown = kinds.UNKNOWN.found("", kinds.SUPERVISOR)
+    member = kinds.MEMBER_DOWN.found("", "member1", "a")
+    for others in ([], [member], [member, kinds.NO_QUORUM.found()], [member, rules.host_down("a")]):
+        found = [kinds.SUPERVISOR_DOWN.found(), unknown, *others]
+        assert "Ray's head" in diagnose(found).step
+        diagnosis = diagnose(advice.while_head_answers(found))
+        assert "head" not in "".join([diagnosis.step, *(one.advice for one in diagnosis.others)])
+        assert "part of the cluster cannot be checked" in diagnosis.hidden
+
+
 def test_without_any_answer_the_state_is_unknown():
     diagnosis = diagnose([], is_observed=False)
     assert (diagnosis.service, diagnosis.state) == (Service.UNKNOWN, "is in an unknown state")

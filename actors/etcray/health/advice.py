@@ -6,6 +6,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from etcray.health import kinds
 from etcray.health.kinds import Kind
 from etcray.protocol.conditions import Condition
@@ -48,6 +50,9 @@ _HOSTS_AND_HEAD: Final = f"Bring back {{hosts}}, {_AND_HEAD}"
 _MEMBERS_AND_HEAD: Final = f"Bring back {{subjects}} with the same disks, {_AND_HEAD}"
 _IF_IT_LASTS: Final = "If this lasts, check the machine of {subjects}, and read `etcray logs {first}`"
 
+CHECK_SUPERVISOR: Final = "If this lasts, check the supervisor's machine, and see `etcray logs supervisor`"
+"""The advice of SupervisorDown while Ray's head answers. No row of `STEPS` then asks for the head."""
+
 STEPS: Final[dict[tuple[Kind, ...], str]] = {
     (kinds.HOST_DOWN, kinds.NO_QUORUM, kinds.SUPERVISOR_DOWN): _HOSTS_AND_HEAD,
     (kinds.HOST_DOWN, kinds.NO_QUORUM, kinds.RAY_HEAD_DOWN): _HOSTS_AND_HEAD,
@@ -57,7 +62,7 @@ STEPS: Final[dict[tuple[Kind, ...], str]] = {
         f"Bring back {{hosts}}, and start Ray there unless it runs. {_IF_CUT_OFF}. {_IF_DISKS_ARE_LOST}"
     ),
     (kinds.MEMBER_DOWN, kinds.NO_QUORUM): (
-        "Bring back {subjects} with the same disks: check the machines, and start Ray there unless it runs. "
+        "Bring back {subjects} with the same disks: check their processes, and read `etcray logs {first}`. "
         f"{_IF_CUT_OFF}. {_IF_DISKS_ARE_LOST}"
     ),
     (kinds.HOST_DOWN, kinds.SUPERVISOR_DOWN): _WITHOUT_HEAD,
@@ -90,6 +95,16 @@ def awaited_by(one: Condition, conditions: Sequence[Condition]) -> list[Conditio
     return found
 
 
+def while_head_answers(conditions: Sequence[Condition]) -> list[Condition]:
+    """A gateway cannot tell why the supervisor is silent, and suspects Ray's head."""
+    name = kinds.SUPERVISOR_DOWN.name
+    message = "the supervisor does not answer although Ray's head does, so nothing is restarted or replaced"
+    return [
+        replace(one, message=message, advice=CHECK_SUPERVISOR) if one.name == name else one
+        for one in conditions
+    ]
+
+
 def safe_advice(one: Condition, conditions: Sequence[Condition]) -> str:
     awaited = awaited_by(one, conditions)
     return f"Leave this until {awaited[0].name} is resolved" if awaited else one.advice
@@ -97,8 +112,9 @@ def safe_advice(one: Condition, conditions: Sequence[Condition]) -> str:
 
 def next_step(roots: Sequence[Condition], conditions: Sequence[Condition]) -> str:
     """What to do about the worst of the root causes, and about the others of its kind."""
+    holding = [one for one in conditions if one.advice != CHECK_SUPERVISOR]
     for (cause, *states), step in STEPS.items():
-        if roots[0].name == cause.name and roots[0].subject and all(one.among(conditions) for one in states):
+        if roots[0].name == cause.name and roots[0].subject and all(one.among(holding) for one in states):
             alike = cause.among(roots)
             return step.format(
                 hosts=", ".join(one.host for one in alike),

@@ -81,7 +81,8 @@ class Diagnosis(NamedTuple):
     @property
     def hidden(self) -> str:
         """One line that counts the consequences; empty if there are none."""
-        names = ", ".join(dict.fromkeys(one.name for one in self.consequences))
+        words = {kinds.UNKNOWN.name: kinds.UNKNOWN.meaning}  # its name alone says nothing
+        names = ", ".join(dict.fromkeys(words.get(one.name, one.name) for one in self.consequences))
         return names and f"consequences: {names} ({len(self.consequences)} in `etcray status --json`)"
 
     @property

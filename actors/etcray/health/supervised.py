@@ -64,6 +64,8 @@ class Observations:
     copies: Copies = field(default_factory=Copies)
     unreplaced: Sequence[str] = ()
     """The lost voters that have no successor."""
+    is_membership_idle: bool = False
+    """The status's field `membership` describes no change."""
     is_voter_missing: bool = False
     missing_replicas: int = 0
     is_leader_misplaced: bool = False
@@ -79,7 +81,7 @@ def assess(status: ClusterStatus, seen: Observations) -> list[Condition]:
     leadership = _of_leadership(status, seen.voters)
     found = [
         *(_while_reconnecting(one) if seen.is_reconnecting else one for one in leadership),
-        *_of_members(status),
+        *_of_members(status, seen),
         *_of_gateways(status, seen),
         *_of_history(status, seen.copies),
         *rules.of_answers(seen.members, seen.histories),
@@ -197,7 +199,7 @@ def _broken_link(actor: ActorReport) -> Condition:
     return kinds.LINK_BROKEN.found(f"{actor.name} {actor.unreachable}", actor.name, peers=actor.unreached)
 
 
-def _of_members(status: ClusterStatus) -> Iterator[Condition]:
+def _of_members(status: ClusterStatus, seen: Observations) -> Iterator[Condition]:
     for member in status.members:
         if why := _why_down(member):
             yield kinds.MEMBER_DOWN.found(why, member.name)
@@ -205,7 +207,7 @@ def _of_members(status: ClusterStatus) -> Iterator[Condition]:
             yield _broken_link(member)
         elif member.lag > BEHIND_ENTRIES:
             yield kinds.MEMBER_BEHIND.found(f"{member.name} is {member.lag} entries behind", member.name)
-    if status.membership:
+    if status.membership and not seen.is_membership_idle:
         yield kinds.MEMBERSHIP_CHANGING.found(status.membership)
 
 

@@ -90,6 +90,7 @@ class ControlLoop:
             observe(self.lifecycle, report, membership.facts),
             has_fixed_gateways=spec.gateway_plan is None,
             are_settings_known=self.settings.are_known,
+            is_membership_idle=membership.is_idle and not autoscaling,
             copies=histories.count(),
             without_settings=self._pusher.without_settings(),
             spec_problem=self.spec_store.problem,

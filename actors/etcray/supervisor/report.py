@@ -56,6 +56,8 @@ def make_report(
     ]
     histories = sorted((one for one in copies if one.role != "lost"), key=lambda one: one.role != "active")
     leader = find_leader(lifecycle)
+    if _is_abandoned(lifecycle, leader):
+        leader = NOBODY
     leading = next((member for member in members_of(lifecycle.records) if member.spec.id == leader), None)
     gateways = tuple(
         _with_contact(lifecycle, one, leading) for one in reports if isinstance(one, GatewayReport)
@@ -96,6 +98,20 @@ def make_report(
     )
 
 
+def _is_abandoned(lifecycle: Lifecycle, leader: MemberId) -> bool:
+    """Whether only old statuses name this leader: it is silent, and the voters that answer have lost it too.
+    Silence alone proves nothing, because a busy supervisor hears from nobody."""
+    now = lifecycle.clock()
+    leaders = [
+        one.status.leader
+        for one in members_of(lifecycle.records)
+        if one.status is not None
+        and one.spec.id in one.status.membership.voters
+        and one.silent_seconds(now) < SILENT_SECONDS
+    ]
+    return bool(leaders) and leader not in leaders
+
+
 def with_broken_links(status: ClusterStatus, broken: Mapping[str, list[str]]) -> ClusterStatus:
     """Add `Links.broken`. A member's own description is kept, because it has the addresses."""
     if not broken:
@@ -131,7 +147,7 @@ def observe(lifecycle: Lifecycle, status: ClusterStatus, facts: Facts | None) ->
     replaced, leader = {one.predecessor for one in facts.members}, facts.member(facts.leader)
     silent = [one for one in status.members if one.is_silent]
     hosts = silent_hosts(lifecycle) if silent else ()
-    cut_off = {one.name for one in silent if one.node in hosts}
+    cut_off = {one.name for one in silent if one.node in hosts or not status.leader}
     return dataclasses.replace(
         seen,
         voters=Voters(

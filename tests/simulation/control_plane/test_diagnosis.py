@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
+from etcray.health.advice import CHECK_SUPERVISOR
 from tests.health.first_lines import FirstLines, first_lines, follow
 from tests.simulation.control_plane.actors import Gateway, History, Member
 from tests.simulation.control_plane.outages import Outage
@@ -57,6 +58,11 @@ def hang_gateways(outage: Outage) -> None:
 def lose_leaders_host(outage: Outage) -> None:
     outage.lead_from(2)
     outage.cut_power(2, 3)
+
+
+def pause_leader_and_follower(outage: Outage) -> None:
+    outage.lead_from(2)
+    outage[2].is_paused = outage[3].is_paused = True
 
 
 def break_one_link(outage: Outage) -> None:
@@ -155,6 +161,32 @@ def test_the_advice_ends_the_outage(fault, seed):
         pytest.fail(f"{outage.unfinished()}, after {lines.step!r}:\n{outage.printed()}")
     assert outage.commits()
     assert {one.log[: len(written)] for one in outage.world.running(Member)} == {written}
+
+
+@pytest.mark.parametrize("strike", [lose_leaders_host, pause_leader_and_follower])
+def test_a_leader_that_only_old_reports_name_is_no_proof_of_service(strike):
+    outage = Outage(0, 3, 3, is_patient=True)
+    strike(outage)
+    outage.run(4)
+    for _ in range(8):
+        outage.run(1)
+        lines = first_lines(printed := outage.printed())
+        assert not lines.serves, printed
+        assert "If this lasts, check the machine" not in lines.step, printed
+        assert ("start Ray" in lines.step) == ("HostDown" in lines.cause), printed
+    assert lines.state == NO_QUORUM
+
+
+def test_a_silent_supervisor_is_not_blamed_on_a_head_that_answers():
+    lines = first_lines(Outage(0, 3, 3, is_patient=True).status_on("host2"))
+    assert (lines.serves, lines.step) == (True, CHECK_SUPERVISOR)
+
+
+def test_a_silent_member_is_no_change_of_the_membership():
+    outage = Outage(0, 3, 3, is_patient=True)
+    outage[2].is_paused = True
+    outage.run(15)
+    assert ("MemberDown" in outage.printed(), "MembershipChanging" in outage.printed()) == (True, False)
 
 
 def check_rows(printed: str, lines: FirstLines) -> None:

@@ -26,6 +26,7 @@ from etcray.client.core.tls import TlsOptions
 from etcray.client.errors import EtcrayError
 from etcray.errors import ClusterError, ClusterNotFoundError, OptionsError, RayError
 from etcray.health import kinds, rules, supervised, unsupervised
+from etcray.health.advice import CHECK_SUPERVISOR, while_head_answers
 from etcray.health.diagnosis import diagnose, explain
 from etcray.launching import finding, survivors
 from etcray.launching.inspection.probing import ENDPOINTS_MAX
@@ -191,8 +192,8 @@ def _why_silent(answers: Answers, place: RayPlace, *, is_launched: bool) -> Clus
     if not answers.is_joined:
         advice = "Try again. If this lasts, check that this machine is not overloaded, and run `ray status`"
         return _silence(answers, kinds.UNKNOWN.found(_NOT_JOINED, advice=advice))
-    advice = "If this lasts, check the supervisor's machine, and see `etcray logs supervisor`"
-    return _silence(answers, kinds.SUPERVISOR_DOWN.found("the supervisor does not answer", advice=advice))
+    silent = kinds.SUPERVISOR_DOWN.found("the supervisor does not answer", advice=CHECK_SUPERVISOR)
+    return _silence(answers, silent)
 
 
 def _silence(answers: Answers, cause: Condition) -> SilenceError:
@@ -234,7 +235,10 @@ def _through_gateways(answers: Answers, view: GatewayView | None) -> Answer:
     unknown = unsupervised.UNKNOWN if view is not None else _unknown(answers, has_conditions=told is not None)
     if told is None:
         told = [replace(kinds.UNKNOWN.found(f"unknown: {unknown}"), degrades=(kinds.HEALING, kinds.BACKUPS))]
-    conditions = _with_reads(answers, [*_of_ray(answers, told), *told])
+    of_ray = list(_of_ray(answers, told))
+    if answers.head and not of_ray:
+        told = while_head_answers(told)
+    conditions = _with_reads(answers, [*of_ray, *told])
     found = diagnose(conditions)
     is_unsupervised = bool(kinds.SUPERVISOR_DOWN.among(conditions))
     listed = {name for probe in answers.probes.values() for name in probe.listed.values()}

@@ -38,7 +38,7 @@ from etcray.supervisor import calls
 from etcray.supervisor.calls import CallError
 from etcray.supervisor.facts import Facts, Node, ObservedMember
 from etcray.supervisor.lifecycle import Lifecycle
-from etcray.supervisor.membership.reconciler import Plan, next_name, plan
+from etcray.supervisor.membership.reconciler import Plan, next_name, plan, unsettled
 from etcray.supervisor.minimum_state import STORE_SECONDS
 from etcray.supervisor.placement import spread
 from etcray.supervisor.placement.machines import Machines
@@ -150,6 +150,12 @@ class MembershipController:
     def described(self) -> str:
         """The current step, and what blocks it."""
         return "; ".join(text for text in (self.doing, self.problem) if text)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no change has begun or is asked for. `described` may still name members that are down."""
+        facts = self.facts
+        return facts is None or (facts.goal is None and self.described in ("", unsettled(facts)))
 
     @property
     def changes_voters(self) -> bool:

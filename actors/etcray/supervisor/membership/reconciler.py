@@ -94,7 +94,7 @@ def plan(facts: Facts, goal: Goal | None) -> Plan:
     step = _name_clash(facts) or (_next(facts, goal) if urgent is None else Plan(urgent))
     if step is not None:
         return replace(step, actors=actors, doing=step.change.reason if step.change else step.doing)
-    waiting = _unsettled(facts)
+    waiting = unsettled(facts)
     is_waited_for = bool(actors) or (bool(waiting) and isinstance(goal, Resize | Add | Replace))
     return Plan(actors=actors, doing=waiting, is_done=goal is not None and not is_waited_for)
 
@@ -184,7 +184,7 @@ def _intent_from_url(facts: Facts) -> Change | None:
     return None
 
 
-def _unsettled(facts: Facts) -> str:
+def unsettled(facts: Facts) -> str:
     waiting = [member.name or f"{member.id:x}" for member in facts.members if not member.serves]
     return f"{', '.join(waiting)} {'are' if len(waiting) > 1 else 'is'} not serving" if waiting else ""
 
