@@ -14,7 +14,7 @@ from etcray.gateway.api.sql import HistoryUnreachableError
 from etcray.protocol.methods import Kind
 from etcray.transport.history_calls import decode_result_start
 from etcray.transport.large_replies import Assembly
-from etcray.transport.link import MemberUnreachableError
+from etcray.transport.link import NEVER_REACHED, MemberUnreachableError
 
 PROBE_SECONDS: Final = 2.0
 """A copy that is no longer in use must answer within this time, or its running calls are abandoned. A
@@ -108,8 +108,9 @@ class LinkedHistory:
         except MemberUnreachableError as error:
             self.problem = str(error).strip().partition("\n")[0] or "it does not answer"
             if link is not None and link.problem:
-                advice = "if a firewall is between the machines, open the ports of --transport-ports"
-                self.problem = f"cannot reach the history at {link.problem}; {advice}"
+                self.problem = f"cannot reach the history at {link.problem}"
+                if self.problem.endswith(NEVER_REACHED):
+                    self.problem += "; if a firewall is in between, open the ports of --transport-ports"
             raise HistoryUnreachableError(self.problem) from error
         self.problem, self._is_awaited, self._silent_probes = "", False, 0
         return reply

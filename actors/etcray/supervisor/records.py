@@ -40,7 +40,7 @@ from etcray.supervisor.hanging import Hanging
 from etcray.supervisor.placement.disks import Copy, DiskSearch
 from etcray.supervisor.sickness import Sickness
 from etcray.supervisor.supervision import ActorState, Phase
-from etcray.transport.link import Address
+from etcray.transport.link import NEVER_REACHED, Address
 from etcray.transport.ray import RayAddress
 from etcray_storage.files import urls
 from etcray_storage.protocol.types import Term
@@ -370,10 +370,9 @@ def _unreachable_fields(problems: Mapping[int, str], names: Mapping[int, str]) -
     if not found:
         return {}
     listed = ", ".join(f"{name} at {text}" for name, text in found.items())
-    advice = (
-        "if a firewall is between the machines, open the ports of --transport-ports, or use --transport ray"
-    )
-    return {"unreachable": f"cannot reach {listed}: {advice}", "unreached": tuple(found)}
+    if any(text.endswith(NEVER_REACHED) for text in found.values()):
+        listed += ": if a firewall is in between, open the ports of --transport-ports, or use --transport ray"
+    return {"unreachable": f"cannot reach {listed}", "unreached": tuple(found)}
 
 
 def _matching_fields(kind: type[ActorReport], *sources: object) -> dict[str, Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from etcray.protocol.member import StreamAddress, encode
 from etcray.protocol.methods import Kind
@@ -54,6 +54,10 @@ class Observer(Protocol):
 
     def failed(self, error: BaseException) -> None:
         """The link's thread hit a bug."""
+
+
+NEVER_REACHED: Final = ", never reached so far"
+"""Ends the `problem` of a link that has not worked at its address. Only then is a closed port likely."""
 
 
 class _Addressed(Protocol):

@@ -32,7 +32,7 @@ from etcray.transport.direct.handshake import (
     prove,
 )
 from etcray.transport.direct.tls import TlsSocket, Wire
-from etcray.transport.link import MemberUnreachableError
+from etcray.transport.link import NEVER_REACHED, MemberUnreachableError
 from etcray_storage.errors import DataDirectoryError, ListenError
 from etcray_storage.protocol.limits import GATEWAYS_MAX, STREAM_CONNECT_SECONDS, STREAM_HANDSHAKE_BYTES_MAX
 from etcray_storage.protocol.types import MemberId
@@ -118,15 +118,20 @@ class DialFailure:
     def __init__(self) -> None:
         self._text = ""
         self._until = 0.0
+        self._reached = ("", 0)
+        """The host and the port that were last reached."""
 
     def note(self, address: StreamAddress, error: BaseException | None) -> None:
         """Record the result of an attempt to dial."""
+        if error is None:
+            self._reached = address.host, address.port
         if error is None or is_here(address) or not address.port:
             self._text = ""
             return
         cause = error.__cause__ or error
         why = os.strerror(cause.errno) if isinstance(cause, ConnectionError) and cause.errno else str(cause)
-        self._text = f"{endpoint_of(address.host, address.port)} ({why or 'timed out'})"
+        mark = "" if self._reached == (address.host, address.port) else NEVER_REACHED
+        self._text = f"{endpoint_of(address.host, address.port)} ({why or 'timed out'}){mark}"
         self._until = time.monotonic() + DIAL_FAILURE_SECONDS
 
     def __str__(self) -> str:
