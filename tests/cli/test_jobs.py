@@ -231,6 +231,8 @@ def test_a_destructive_command_names_its_cluster_and_never_prefers_one(command, 
         ):
             assert isinstance(done.exception, OptionsError), states
             assert re.search("could mean default.* or jobs.*--name", str(done.exception))
+        elif uses_disk and states == ("absent", "stopped"):
+            assert "could mean jobs (stopped). Choose with --name" in str(done.exception)
         else:
             name = "jobs" if states[1] == "running" and not only_stopped else "default"
             assert (repr(done.exception), done.stderr) == (f"Reached({name!r})", f"using cluster {name}\n")

@@ -155,9 +155,9 @@ def only_target(running: Set[str], stored: Set[str]) -> str:
     """The cluster that a destructive command without `--name` means. Raises OptionsError if several qualify.
 
     Every running cluster qualifies. A stopped one is chosen only if it is named `default`, and then the other
-    stopped ones qualify too."""
-    names = running | stored if DEFAULT_NAME in stored - running else running
-    if len(names) > 1:
+    stopped ones qualify too. If there are only stopped ones of other names, the user has to choose."""
+    names = running | stored if DEFAULT_NAME in stored - running or not running else running
+    if len(names) > 1 or names - running - {DEFAULT_NAME}:
         shown = (name if name in running else f"{name} (stopped)" for name in sorted(names))
         raise OptionsError(f"nothing was changed: this could mean {' or '.join(shown)}. Choose with --name")
     return next(iter(names), DEFAULT_NAME)
