@@ -219,7 +219,9 @@ def test_commands_mask_what_they_print_and_write_back_real_values(served):
     assert reveals(run(served, "sql", query, "--format=csv", "--show-secrets").output)
     first, second = (change.value for change in kv.changes(KEY, since=0, follow=False))
     assert first == secret({"user": "hunter", "password": "hunter1"}, is_protobuf=True)
-    assert not reveals(run(served, "history", "restore", f"{KEY}@2").output)
+    undone = run(served, "history", "restore", f"{KEY}@2").output
+    assert not reveals(undone)
+    assert "is restored to its value at revision 2 (a Secret, which is not shown)" in undone
     assert kv.get(KEY).value == first
     kv.plan_restore("/registry/secrets/shop/d", 3).apply()
     assert kv.get(KEY).value == second

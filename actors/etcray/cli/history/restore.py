@@ -20,7 +20,7 @@ from etcray.client.generated.restore import known_revision
 from etcray.client.restoring import NOW_MS
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.values import text_of
-from etcray_storage.kubernetes.masking import MASK, is_secret
+from etcray_storage.kubernetes.masking import is_secret
 from etcray_storage.protocol import deadlines
 
 _PREFIX_ADVICE: Final = "--prefix restores the keys that begin with it"
@@ -105,8 +105,8 @@ def _print_result(
 ) -> None:
     what = "deleted"
     if value is not None:
-        text = MASK if is_secret(key, value) else text_of(value)[:200]
-        what = f"its value at revision {done['from_revision']}: {text}"
+        text = " (a Secret, which is not shown)" if is_secret(key, value) else f": {text_of(value)[:200]}"
+        what = f"restored to its value at revision {done['from_revision']}{text}"
     shown = {**done, "value": None if value is None else text_of(value)}
     lines = [f"{done['key']} {verb} {what}"]
     if value is not None and deadlines.is_deadline(lease):
