@@ -233,4 +233,4 @@ def test_port_in_use_is_said_with_a_way_out(gateway: ServingGateway) -> None:
         gateway.run(second.listen("127.0.0.1", gateway.port))
     text = str(caught.value)
     assert f"127.0.0.1:{gateway.port}" in text
-    assert "choose another port" in text
+    assert "Choose another port" in text

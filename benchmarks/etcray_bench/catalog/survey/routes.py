@@ -39,6 +39,7 @@ LEFT_OUT: Final = {
     "It is one of the checks of /livez or /readyz": """/livez/serializable_read /readyz/data_corruption
         /readyz/linearizable_read /readyz/non_learner /readyz/not_superseded /readyz/serializable_read""",
     "The experiment `kubernetes-decoding` times it, with recorded objects": "/kubernetes/decode",
+    "The row of `etcray history status` times it": "/cluster/history-space",
 }
 
 
