@@ -140,7 +140,7 @@ class Access:
 
     def _put(self, key: bytes, lease: int, wants_previous: bool) -> None:
         self.to_write(key, b"")
-        if lease and not self._leases.is_deadline(lease):
+        if lease and not self._leases.is_shared(lease):
             self._to_attach(lease)
         if wants_previous:
             self.to_read(key, b"")

@@ -120,6 +120,12 @@ class Leases:
             return False
         return deadlines.is_deadline(lease) or deadlines.is_ttl(lease)
 
+    def is_shared(self, lease: int) -> bool:
+        """Whether the keys of any users may have this lease: it is a deadline, a TTL or a stand-in."""
+        if self._version.value >= versions.CLOCK_LEADS and deadlines.is_deadline(lease):
+            return True
+        return self.is_deadline(lease)
+
     def to_store(self, lease: int) -> int:
         """The lease field of the pair that a put with this lease makes. Raises LEASE_NOT_FOUND."""
         if lease == NO_LEASE or lease in self._leases:

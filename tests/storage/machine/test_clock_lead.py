@@ -10,6 +10,7 @@ from etcray_storage.proto.limiter_pb2 import AdmitRequest, AdmitResponse
 from etcray_storage.proto.rpc_pb2 import PutRequest
 from etcray_storage.protocol import deadlines, sliding_window
 from etcray_storage.protocol.commands import CommandKind, decode_batch, encode_lead_batch
+from tests.storage.auth_driver import WRITE, AuthDriver
 from tests.storage.machine.test_deadlines import expire, stored
 from tests.storage.machine_driver import MachineDriver
 from tests.suites import seeds
@@ -28,6 +29,10 @@ class Leader(MachineDriver):
     def end_step(self, *, stays):
         self.time_ms += self.lead_ms * stays
         self.lead_ms = 0
+
+
+class LeaderWithUsers(Leader, AuthDriver):
+    pass
 
 
 @pytest.fixture
@@ -77,6 +82,25 @@ def test_a_limiter_stays_closed_for_its_period(driver, lead_ms, stays):
     assert not admits(20_000)
     driver.time_ms += 1_500 + (5_000 if lead_ms == 5_000 and not stays else 0)
     assert [admits(20_000), admits(HOUR)] == [True, False]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_user_keeps_a_stand_in_that_another_has_joined(restarts):
+    driver = LeaderWithUsers()
+    for name in ("ann", "bob"):
+        driver.add_role(name, (WRITE, name.encode(), b""))
+        driver.add_user(name, name)
+    assert driver.enable() == 0
+    driver.time_ms, driver.lead_ms = 10**10 * STAND_IN_MS, HOUR
+    ann, bob, ttl = driver.user("ann"), driver.user("bob"), deadlines.of_ttl(60_000)
+    assert ann.send(PutRequest(key=b"ann", lease=ttl)) == 0
+    ((stand_in, _),) = driver.machine.leases.items()
+    assert bob.send(PutRequest(key=b"bob", lease=ttl)) == 0
+    assert driver.machine.leases.key_count(stand_in) == 2
+    if restarts:
+        driver.restart()
+    assert ann.send(PutRequest(key=b"ann", lease=stand_in)) == 0
+    assert ann.send(PutRequest(key=b"bob", lease=stand_in)) == errors.PERMISSION_DENIED.number
 
 
 def test_the_longest_ttl_needs_no_stand_in(driver):
