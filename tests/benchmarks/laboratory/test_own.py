@@ -30,6 +30,7 @@ from etcray_bench.results import environment
 from etcray_bench.results.reading import read_runs
 from etcray_bench.systems.given_system import GivenSystem
 from etcray_bench.systems.machines import Reading, conditions
+from etcray_bench.systems.system import System
 from tests.benchmarks.laboratory.synthetic import ENVIRONMENT
 from tests.gateway.serving import ServingGateway
 
@@ -38,13 +39,19 @@ LOCK = threading.Lock()
 BRIEFLY = {"seconds": 0.5, "warmup_seconds": 0.0, "repetitions": 1}
 
 
+class OwnGateway(GivenSystem):
+    """The test has started it, so experiments may empty it."""
+
+    clear = System.clear
+
+
 @pytest.fixture
 def gateway(monkeypatch, tmp_path):
     """Stands in for every cluster. Results go to the test's directory."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
     with ServingGateway() as serving:
-        monkeypatch.setattr(Clusters, "_start", lambda self, spec, _: GivenSystem(spec, [serving.address]))
+        monkeypatch.setattr(Clusters, "_start", lambda self, spec, _: OwnGateway(spec, [serving.address]))
         yield serving
 
 
