@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcray.client.core import http2
-from etcray.client.core.http2 import PING_ANSWER_SECONDS, PING_SECONDS, Call, Http2
+from etcray.client.core.http2 import PING_ANSWER_SECONDS, PING_SECONDS, Http2, Http2Call
 from etcray.client.errors import Reach
 from etcray.protocol import http2_frames as frames
 from etcray.protocol.http2_frames import Fault
@@ -51,21 +51,21 @@ class Server:
                 self.others.append((kind, stream, payload))
             data = data[after:]
 
-    def begin(self, path: str = "/a", request: bytes = b"request") -> Call:
-        call = Call(path)
+    def begin(self, path: str = "/a", request: bytes = b"request") -> Http2Call:
+        call = Http2Call(path)
         self.connection.begin(call, 0.0)
         self.connection.send(call, request, is_last=True)
         self.read()
         return call
 
-    def fields(self, call: Call, fields: dict[str, str], *, is_last: bool = False) -> None:
+    def fields(self, call: Http2Call, fields: dict[str, str], *, is_last: bool = False) -> None:
         flags = frames.END_HEADERS | (frames.END_STREAM if is_last else 0)
         self.send(frames.frame(frames.HEADERS, flags, call.number, self._encoder.encode(fields.items())))
 
-    def begin_answer(self, call: Call) -> None:
+    def begin_answer(self, call: Http2Call) -> None:
         self.fields(call, {":status": "200", "content-type": "application/grpc"})
 
-    def reset(self, call: Call, reason: int) -> None:
+    def reset(self, call: Http2Call, reason: int) -> None:
         self.send(frames.frame(frames.RST_STREAM, 0, call.number, reason.to_bytes(4, "big")))
 
     def say_goodbye(self, last: int) -> None:
@@ -76,7 +76,7 @@ def framed(message: bytes) -> bytes:
     return b"\0" + len(message).to_bytes(4, "big") + message
 
 
-def reach_of(call: Call) -> Reach:
+def reach_of(call: Http2Call) -> Reach:
     assert call.failure is not None
     return call.failure.reach
 
@@ -151,7 +151,7 @@ def test_what_is_no_grpc_server_is_found_out_by_its_first_bytes() -> None:
 def test_silent_server_is_asked_and_then_given_up() -> None:
     server = Server()
     assert server.connection.check_keepalive(1000.0) == PING_SECONDS  # without a call nobody minds
-    call = Call("/a")
+    call = Http2Call("/a")
     server.connection.begin(call, 1000.0)
     assert server.connection.check_keepalive(1000.0 + PING_SECONDS - 1) == 1.0
     # The process stood still: the server had no chance to answer yet.
@@ -177,7 +177,7 @@ def test_no_pattern_of_calls_hides_a_silence_or_causes_many_pings(pattern, answe
     def call_in_vain() -> None:
         now, waited = 100.0, 0
         for timeout, pause in cycle(pattern):
-            call = Call("/a")
+            call = Http2Call("/a")
             connection.begin(call, now)
             for _ in range(timeout):
                 connection.check_keepalive(now)

@@ -10,7 +10,7 @@ import pytest
 
 from etcray.client import AsyncClient
 from etcray.client.aio.channels import Connection
-from etcray.client.core.http2 import Call
+from etcray.client.core.http2 import Http2Call
 from etcray.client.errors import CallError, Reach
 from etcray.protocol import http2_frames as frames
 from etcray_storage.errors import Code
@@ -36,7 +36,7 @@ def unanswered(streams=1_000):
 
 async def failure_of(connection, until):
     """The code, the reach, and whether the deadline had come."""
-    call = Call("/path")
+    call = Http2Call("/path")
     connection.begin(call, b"request")
     with pytest.raises(CallError) as raised:
         await connection.answer(call, until)

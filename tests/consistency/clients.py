@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from etcray_bench.load.connection import Call, Connection, OpenStream
+from etcray_bench.load.connection import Connection, LoadCall, OpenStream
 from etcray_storage.errors import Code
 
 GIVEN_UP: Final = "given up by the client"
@@ -20,7 +20,7 @@ OnEnd = Callable[[bytes, int, str, float], None]
 """Told once how a call ended: the message, the gRPC code, its text, and when it was read."""
 
 
-class _Call(Call):
+class _Call(LoadCall):
     """One call: ends once, and is then forgotten."""
 
     __slots__ = ("_on_end",)

@@ -11,7 +11,7 @@ import grpc.aio
 import pytest
 from httpunk._httpunk import H2FrameRstStream
 
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.direct_stream import Responses, StreamSession
 from etcray.gateway.grpc.unary_call import Responder
 from etcray.protocol.http2_frames import FLOW_CONTROL_ERROR, WINDOW_UPDATE
@@ -38,7 +38,7 @@ class EchoService:
         self.running = 0
         self.taken = 0
 
-    async def echo(self, requests: AsyncIterator[bytes], _call: Call) -> AsyncGenerator[bytes, None]:
+    async def echo(self, requests: AsyncIterator[bytes], _call: CallInfo) -> AsyncGenerator[bytes, None]:
         self.running += 1
         try:
             async for message in requests:
@@ -51,7 +51,7 @@ class EchoService:
         finally:
             self.running -= 1
 
-    async def crash(self, request: bytes, _call: Call) -> bytes:
+    async def crash(self, request: bytes, _call: CallInfo) -> bytes:
         raise ZeroDivisionError(f"a defect, met with {len(request)} bytes")
 
     def crash_directly(self, request: bytes, _answer: Responder) -> None:

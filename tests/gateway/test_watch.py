@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from etcray.gateway.auth.readers import PermissionRead
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.direct_stream import GatheredResponses
 from etcray.gateway.http.request_head import HeaderFields
 from etcray.gateway.services.context import ANYBODY
@@ -362,7 +362,9 @@ def test_request_that_comes_behind_the_end_of_its_stream_makes_no_watcher(
 
     def end_and_ask() -> int:
         responses = GatheredResponses(lambda: None)
-        late = gateway.server._router.direct_stream_handlers[WATCH](Call(WATCH, HeaderFields([])), responses)
+        late = gateway.server._router.direct_stream_handlers[WATCH](
+            CallInfo(WATCH, HeaderFields([])), responses
+        )
         hub.end_stream(next(reversed(hub.streams)), error_by_number(STOPPED.number))
         late.take(request)
         late.over()

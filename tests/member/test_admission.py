@@ -5,7 +5,7 @@ from collections import deque
 
 import pytest
 
-from etcray.member.consensus.admission import Admission
+from etcray.member.consensus.admission import BatchAdmission
 
 MB, ELECTION_SECONDS = 1_000_000, 0.6
 
@@ -14,7 +14,7 @@ MB, ELECTION_SECONDS = 1_000_000, 0.6
 def test_the_bytes_in_flight_follow_the_rate_of_the_members(seed):
     """32 callers always have a batch. The members finish them in order, and their rate changes."""
     rng, now, calls = random.Random(seed), 0.0, deque()
-    admission = Admission(lambda: now, ELECTION_SECONDS)
+    admission = BatchAdmission(lambda: now, ELECTION_SECONDS)
     for rate in rng.sample([MB, 5 * MB, 20 * MB, 500 * MB], 4):
         for step in range(100):
             while len(calls) < 32:
@@ -33,7 +33,7 @@ def test_the_bytes_in_flight_follow_the_rate_of_the_members(seed):
 
 
 def test_a_call_that_ends_without_an_answer_frees_its_place_and_raises_no_limit():
-    admission = Admission(float, ELECTION_SECONDS)
+    admission = BatchAdmission(float, ELECTION_SECONDS)
     turns = [admission.enter(2 * MB) for _ in range(6)]
     for place in (1, 0, 2, 3):
         admission.leave(turns[place], is_answered=False)

@@ -132,7 +132,7 @@ def test_what_comes_while_another_thread_applies_is_not_forgotten(applier: Appli
     """1. A thread has the turn, and has seen an empty queue. 2. An entry comes, and whoever brings it does
     not get the turn. 3. The first thread lets go of it."""
     waiter = applier.expect((SESSION, 0))
-    with applier._turn:
+    with applier._apply_lock:
         applier.enqueue([entry(1)])
         applier.apply_here()
         assert not waiter.is_resolved

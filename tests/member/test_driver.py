@@ -31,7 +31,7 @@ from etcray.raft.progress import ProgressState
 from etcray.raft.raft import Raft
 from etcray.raft.ready import ReadyRecord, Role
 from etcray_bench.simulation.cluster import Disk
-from etcray_storage.log import Record
+from etcray_storage.log import LogRecord
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.protocol.commands import Batch, Payload, encode_batch, encode_payload
 from etcray_storage.protocol.types import (
@@ -63,13 +63,13 @@ class HeldWriter:
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
-        self.waiting: deque[tuple[Record, Callable[[], None]]] = deque()
+        self.waiting: deque[tuple[LogRecord, Callable[[], None]]] = deque()
         self.resets: list[HardState] = []
         """None of them becomes durable."""
         self.inline_writes = 0
         """How often the calling thread would have written to a disk that takes no time."""
 
-    def submit(self, record: Record, on_durable: Callable[[], None]) -> None:
+    def submit(self, record: LogRecord, on_durable: Callable[[], None]) -> None:
         self.waiting.append((record, on_durable))
 
     def submit_reset(

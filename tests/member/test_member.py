@@ -283,7 +283,7 @@ def test_a_batch_that_is_resent_on_its_way_enters_the_log_once(tmp_path):
         cluster.open_session(SESSION)
         opened, batch = cluster.leader()._require_open(), put_batch(SESSION, 1, {b"resent": b""})
         calls = [opened.calls.propose(encode_batch(batch)) for _ in range(3)]
-        with opened.applier._turn:
+        with opened.applier._apply_lock:
             waits = [next(call) for call in calls]
         assert all(wait.waiter.wait(30) for wait in waits)
         assert [run(call).answer.revisions for call in calls] == [[2]] * 3

@@ -9,7 +9,7 @@ import pytest
 
 from etcray.protocol.spec import Timing
 from etcray_storage.errors import StorageCorruptError
-from etcray_storage.log import Log, Record
+from etcray_storage.log import Log, LogRecord
 from etcray_storage.protocol.types import NOBODY, Entry, EntryKind, HardState, Index
 from tests.member.local_cluster import LocalCluster, put_batch
 
@@ -93,7 +93,7 @@ def test_tables_with_an_entry_that_the_log_does_not_have_begin_it_anew(
     indexes = range(log.last_index + 1, log.last_index + 1 + further)
     never_committed = tuple(Entry(Index(i), known.term, EntryKind.COMMANDS, b"") for i in indexes)
     stored = HardState(term, NOBODY, known.commit) if knows_the_term else known
-    log.append(Record(stored, never_committed))
+    log.append(LogRecord(stored, never_committed))
     log.close()
     with cluster:
         cluster.start(member.id)

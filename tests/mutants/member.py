@@ -91,8 +91,8 @@ MUTANTS = (
         (
             Edit(
                 "Applier.apply_here",
-                "                self._turn.release()\n        self.wake()\n",
-                "                self._turn.release()\n",
+                "                self._apply_lock.release()\n        self.wake()\n",
+                "                self._apply_lock.release()\n",
             ),
         ),
         ("tests/member/test_applier.py::test_what_comes_while_another_thread_applies_is_not_forgotten",),

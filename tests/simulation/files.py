@@ -15,7 +15,7 @@ import msgspec
 from etcray.member.maintenance.purge import Progress
 from etcray_storage import errors
 from etcray_storage.errors import DataDirectoryInUseError, QuarantinedError, StorageCorruptError
-from etcray_storage.log import CompactedError, Record
+from etcray_storage.log import CompactedError, LogRecord
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.memory.key_index import reference_of
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem
@@ -221,7 +221,7 @@ class Log:
             found.append(entry)
         return found
 
-    def append(self, record: Record) -> None:
+    def append(self, record: LogRecord) -> None:
         with self._append_lock:
             old, new, entries = self.hard_state, record.hard_state, record.entries
             assert new.term >= old.term, f"term goes back from {old.term} to {new.term}"

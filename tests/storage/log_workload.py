@@ -6,7 +6,7 @@ import math
 import os
 from pathlib import Path
 
-from etcray_storage.log import Log, Record
+from etcray_storage.log import Log, LogRecord
 from etcray_storage.log.columns import EntryRow
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.table import read_piece
@@ -20,10 +20,10 @@ def entry(index: int, term: int = 1, data: bytes = b"data") -> Entry:
     return Entry(Index(index), Term(term), EntryKind.COMMANDS, data)
 
 
-def record(first: int, count: int = 1, term: int = 1, data: bytes = b"data", commit: int = 0) -> Record:
+def record(first: int, count: int = 1, term: int = 1, data: bytes = b"data", commit: int = 0) -> LogRecord:
     """`count` entries from `first` on, and a hard state of their term."""
     entries = tuple(entry(index, term, data) for index in range(first, first + count))
-    return Record(HardState(Term(term), MemberId(7), Index(commit)), entries)
+    return LogRecord(HardState(Term(term), MemberId(7), Index(commit)), entries)
 
 
 def fill(log: Log, count: int, data: bytes = b"data") -> None:

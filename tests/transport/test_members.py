@@ -109,7 +109,7 @@ def test_a_gateways_thread_writes_its_batch_only_to_a_quick_disk(tmp_path, monke
         cluster.open_session(1)
         member = cluster.leader()
         opened = member._require_open()
-        wait_for(lambda: not opened.writer._turn.locked() or None, "a log at rest")
+        wait_for(lambda: not opened.writer._write_lock.locked() or None, "a log at rest")
         append, wrote = opened.storage.log.append, []
         opened.storage.log.append = lambda record: (
             wrote.append(threading.current_thread().name) or append(record)
@@ -164,7 +164,7 @@ def test_a_leader_steps_down_while_large_batches_wait_their_turn(tmp_path, seed)
             with closing(calls_of(cluster.spec, deposed.spec.id, "gateway")) as calls:
                 return api.decode_propose_reply(calls.call(Kind.PROPOSE, encode_batch(batch), 30)).outcome
 
-        with ThreadPoolExecutor(len(batches)) as pool, opened.applier._turn:
+        with ThreadPoolExecutor(len(batches)) as pool, opened.applier._apply_lock:
             outcomes = pool.map(propose, batches)
             wait_for(lambda: len(opened.calls._admission._waiting) == len(batches) - 1 or None, "a queue")
             wait_for(lambda: opened.driver.give_way("a test", cluster.board.members) or None, "a successor")

@@ -53,7 +53,7 @@ PROGRESS_SECONDS: Final = 0.1
 
 _UNUSABLE: Final = (None, -math.inf)
 
-Outcome = futures.Future[Mirror | EtcrayError]
+Confirmation = futures.Future[Mirror | EtcrayError]
 """The mirror once it is confirmed, or the error of that attempt."""
 
 
@@ -174,7 +174,7 @@ class _CacheLoader:
         self._wake.wait(until - time.monotonic())
         self._wake.clear()
 
-    def _call(self, call: calls.Call[T]) -> T:
+    def _call(self, call: calls.PreparedCall[T]) -> T:
         """An answer counts only if it comes from the server that sends the events."""
         answer = self._caller._call(call)
         self._watch.check()
@@ -209,8 +209,8 @@ class _Copy:
         self._staleness_least = self._staleness_most = options.max_staleness
         self._staleness_kept = math.inf
         """The least `max_staleness` that the thread knew of at the last confirmation."""
-        self._requested: Outcome | None = None
-        self._in_progress: Outcome | None = None
+        self._requested: Confirmation | None = None
+        self._in_progress: Confirmation | None = None
 
     # --- for readers ------------------------------------------------------------------------------
 
@@ -235,17 +235,17 @@ class _Copy:
                 self._staleness_least = options.max_staleness
                 self.request()
 
-    def request(self) -> Outcome:
+    def request(self) -> Confirmation:
         """Ask for a confirmation that begins after this call. Concurrent readers share one."""
         with self._lock:
-            outcome = self._requested
-            if outcome is None:
-                outcome = self._requested = Outcome()
-                outcome.set_running_or_notify_cancel()  # so that one reader cannot cancel it for all
+            confirmation = self._requested
+            if confirmation is None:
+                confirmation = self._requested = Confirmation()
+                confirmation.set_running_or_notify_cancel()  # so that one reader cannot cancel it for all
             if self.is_stopped:
                 self.stop()
         self._wake.set()
-        return outcome
+        return confirmation
 
     def note_write(self, revision: int | None) -> None:
         with self._lock:
@@ -335,9 +335,9 @@ class _Copy:
     def _fail(self, error: EtcrayError) -> None:
         with self._lock:
             self.failure, self._followed = error.message, None
-            for outcome in (self._in_progress, self._requested):
-                if outcome is not None:
-                    outcome.set_result(error)
+            for confirmation in (self._in_progress, self._requested):
+                if confirmation is not None:
+                    confirmation.set_result(error)
             self._in_progress = self._requested = None
 
 
@@ -421,23 +421,23 @@ class Reader:
         """Wait until the mirror may be read. Raises StaleCacheError, or an error that retries cannot fix."""
         attempts = self._attempts(is_linearizable)
         while not isinstance(step := next(attempts), Mirror):
-            outcome, seconds = step
+            confirmation, seconds = step
             with suppress(TimeoutError):
-                outcome.result(seconds)
+                confirmation.result(seconds)
         return step
 
     async def wait_async(self, *, is_linearizable: bool = False) -> Mirror:
         attempts = self._attempts(is_linearizable)
         while not isinstance(step := next(attempts), Mirror):
-            outcome, seconds = step
+            confirmation, seconds = step
             with suppress(TimeoutError):
-                await asyncio.wait_for(asyncio.wrap_future(outcome), seconds)
+                await asyncio.wait_for(asyncio.wrap_future(confirmation), seconds)
         return step
 
     def close(self) -> None:
         _copies.close(self._owner, self._prefix)
 
-    def _attempts(self, is_linearizable: bool) -> Generator[tuple[Outcome, float] | Mirror, None, None]:
+    def _attempts(self, is_linearizable: bool) -> Generator[tuple[Confirmation, float] | Mirror, None, None]:
         """Yields what to wait for and for how long, and at last the mirror."""
         options, deadline = self._options, time.monotonic() + self._owner.timeout
         while True:
@@ -447,9 +447,9 @@ class Reader:
                     yield mirror
                 if options.when_stale == "raise" and copy.is_overdue(options.max_staleness):
                     raise self._stale(f"is older than {options.max_staleness:g} s", copy)
-            outcome = copy.request()
-            yield outcome, deadline - time.monotonic()
-            result = outcome.result() if outcome.done() else None
+            confirmation = copy.request()
+            yield confirmation, deadline - time.monotonic()
+            result = confirmation.result() if confirmation.done() else None
             if isinstance(result, Mirror):
                 yield result
             elif result is not None and caching.is_final(result):

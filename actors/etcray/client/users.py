@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 from google.protobuf.message import Message
 
-from etcray.client.core.calls import Call, Result
+from etcray.client.core.calls import PreparedCall, Result
 from etcray.client.values import Data, key_interval
 from etcray_storage.proto import auth_pb2, rpc_pb2
 
@@ -48,18 +48,18 @@ class User:
     roles: tuple[str, ...]
 
 
-def _call(method: str, request: Message, read_answer: Callable[[bytes], Result]) -> Call[Result]:
+def _call(method: str, request: Message, read_answer: Callable[[bytes], Result]) -> PreparedCall[Result]:
     """An Auth call. Methods that end in Get, List or Status count as reads."""
     writes = not method.endswith(("Get", "List", "Status"))
-    return Call(f"/etcdserverpb.Auth/{method}", request.SerializeToString(), read_answer, writes)
+    return PreparedCall(f"/etcdserverpb.Auth/{method}", request.SerializeToString(), read_answer, writes)
 
 
-def change(method: str, request: Message) -> Call[None]:
+def change(method: str, request: Message) -> PreparedCall[None]:
     """A call whose response has no content."""
     return _call(method, request, lambda _: None)
 
 
-def status() -> Call[AuthStatus]:
+def status() -> PreparedCall[AuthStatus]:
     def read(answer: bytes) -> AuthStatus:
         message = rpc_pb2.AuthStatusResponse.FromString(answer)
         return AuthStatus(message.enabled, message.authRevision)
@@ -67,13 +67,13 @@ def status() -> Call[AuthStatus]:
     return _call("AuthStatus", rpc_pb2.AuthStatusRequest(), read)
 
 
-def add_user(name: str, password: str | None) -> Call[None]:
+def add_user(name: str, password: str | None) -> PreparedCall[None]:
     request = rpc_pb2.AuthUserAddRequest(name=name, password=password or "")
     request.options.no_password = password is None
     return change("UserAdd", request)
 
 
-def user(name: str) -> Call[User]:
+def user(name: str) -> PreparedCall[User]:
     return _call(
         "UserGet",
         rpc_pb2.AuthUserGetRequest(name=name),
@@ -81,7 +81,7 @@ def user(name: str) -> Call[User]:
     )
 
 
-def users() -> Call[tuple[str, ...]]:
+def users() -> PreparedCall[tuple[str, ...]]:
     return _call(
         "UserList",
         rpc_pb2.AuthUserListRequest(),
@@ -89,7 +89,7 @@ def users() -> Call[tuple[str, ...]]:
     )
 
 
-def role(name: str) -> Call[Role]:
+def role(name: str) -> PreparedCall[Role]:
     def read(answer: bytes) -> Role:
         permissions = rpc_pb2.AuthRoleGetResponse.FromString(answer).perm
         return Role(name, tuple(Permission(_RIGHTS[p.permType], p.key, p.range_end) for p in permissions))
@@ -97,7 +97,7 @@ def role(name: str) -> Call[Role]:
     return _call("RoleGet", rpc_pb2.AuthRoleGetRequest(role=name), read)
 
 
-def roles() -> Call[tuple[str, ...]]:
+def roles() -> PreparedCall[tuple[str, ...]]:
     return _call(
         "RoleList",
         rpc_pb2.AuthRoleListRequest(),
@@ -107,7 +107,7 @@ def roles() -> Call[tuple[str, ...]]:
 
 def grant_permission(
     role: str, right: Right, key: Data, range_end: Data | None, *, prefix: bool, from_key: bool
-) -> Call[None]:
+) -> PreparedCall[None]:
     start, end = key_interval(key, range_end, prefix=prefix, from_key=from_key)
     if right not in _TYPES:
         raise ValueError(f"a permission must be one of {', '.join(_TYPES)}, not {right!r}")
@@ -117,7 +117,7 @@ def grant_permission(
 
 def revoke_permission(
     role: str, key: Data, range_end: Data | None, *, prefix: bool, from_key: bool
-) -> Call[None]:
+) -> PreparedCall[None]:
     start, end = key_interval(key, range_end, prefix=prefix, from_key=from_key)
     return change(
         "RoleRevokePermission",

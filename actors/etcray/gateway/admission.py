@@ -68,7 +68,7 @@ class _Lookup(Generic[_Value]):
         self.answered_at = time.monotonic()
 
 
-class Admission:
+class PeerAdmission:
     """Shared by the guarded ports of one gateway."""
 
     def __init__(self, dispatcher: Dispatcher, traffic: Traffic, find_nodes: FindNodes) -> None:

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from etcray.gateway.grpc.calls import Audit, Call
+from etcray.gateway.grpc.calls import Audit, CallInfo
 from etcray.gateway.grpc.router import PlainHandler
 from etcray.gateway.http.messages import HttpRequest, HttpResponse
 from etcray.protocol.rpcs import METHODS
@@ -75,7 +75,7 @@ _NOTHING: Final[Range] = (b"", b"")
 def grpc_audit(listener: Listener) -> Audit:
     """Adapt a listener to the `Audit` callback of gRPC calls."""
 
-    def audit(call: Call, request: bytes, sent_bytes: int, seconds: float, code: int) -> None:
+    def audit(call: CallInfo, request: bytes, sent_bytes: int, seconds: float, code: int) -> None:
         user = call.by[0] if call.by is not None else ""
         key, range_end = range_of(call.path, request)
         if call.path == _LOGIN:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from etcray.gateway.addon_interfaces import CreateSqlServer, FindPage, SqlServer
-from etcray.gateway.admission import Admission, FindNodes
+from etcray.gateway.admission import FindNodes, PeerAdmission
 from etcray.gateway.api.health_checks import HealthChecks, add_health, serve_version
 from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.api.tree import TreeApi
@@ -116,7 +116,7 @@ class GatewayServer:
         self._status = StatusApi(self.context, self.sql, self.feed, self.metrics)
         self.feed.conditions = self.metrics.conditions = self._status.conditions
         self._add_routes(routes, listener)
-        self.admission = None if find_nodes is None else Admission(self.dispatcher, traffic, find_nodes)
+        self.admission = None if find_nodes is None else PeerAdmission(self.dispatcher, traffic, find_nodes)
         guard = None if self.admission is None else self.admission.guard
         self.member_ports = MemberPorts(self._router, self.context, self.metrics, traffic, self._tls, guard)
         self.members = ClusterService(self.context, self.member_ports)

@@ -104,7 +104,7 @@ class Watch:
             else:
                 self._absence = absence
 
-    def _replace(self, handle: Any, record: succession.Record) -> None:
+    def _replace(self, handle: Any, record: succession.SupervisorRecord) -> None:
         self._report("warning: the supervisor's Ray node is gone; starting a new supervisor on this node")
         variables = {**record.environment.get("env_vars", {}), succession.SUCCESSOR_VARIABLE: "1"}
         succession.note_replaced(self._cluster, record.actor)

@@ -30,7 +30,7 @@ from etcray.protocol.tuning import Durability
 from etcray_storage.errors import QuarantinedError, StorageCorruptError
 from etcray_storage.files.data_directory import DataDirectory, read_identity
 from etcray_storage.files.file_errors import refusal
-from etcray_storage.log import Log, Record
+from etcray_storage.log import Log, LogRecord
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.migrations.directory import migrate
@@ -133,7 +133,7 @@ def enforce_minimum(recovered: RecoveredMember, spec: MemberSpec, directory: Dat
             raise _outdated(spec, f"its log ends at entry {log.last_index}, before entry {minimum.index}")
         known = log.hard_state
         if known.term < minimum.term or (0 < known.term == minimum.term and known.vote == NOBODY):
-            log.append(Record(HardState(Term(minimum.term), spec.id, known.commit), ()))
+            log.append(LogRecord(HardState(Term(minimum.term), spec.id, known.commit), ()))
         directory.mark_original()
     except BaseException:
         log.close()

@@ -33,7 +33,7 @@ class LoggedSettings(Settings, frozen=True, kw_only=True):
     epoch: int = 0
 
 
-class Record(msgspec.Struct, frozen=True):
+class SettingsRecord(msgspec.Struct, frozen=True):
     """The content of `Control.settings`."""
 
     settings: LoggedSettings
@@ -45,7 +45,7 @@ class Record(msgspec.Struct, frozen=True):
     format: int | tuple[int] = 1
 
 
-decode = msgspec.msgpack.Decoder(Record).decode
+decode = msgspec.msgpack.Decoder(SettingsRecord).decode
 decode_fixed = msgspec.msgpack.Decoder(Settings).decode
 
 
@@ -74,7 +74,7 @@ def command_for(spec: ClusterSpec, writer: int) -> bytes:
     key = _encrypt(identity, settings.authority.key) if settings.authority else b""
     logged = LoggedSettings(**asdict(_with_key(settings, "")), epoch=identity.epoch)
     number = FORMAT_WITH_PREFIXES if settings.history.retention_prefixes else FORMAT
-    stored = control.encode(Record(logged, writer, location, key, number))
+    stored = control.encode(SettingsRecord(logged, writer, location, key, number))
     redact = tuple(prefix.encode() for prefix in settings.history.redact)
     return control.encode(control.SetSettings(spec.settings_version, stored, redact))
 
@@ -110,7 +110,7 @@ def copy_for_member(
     return replace(spec, upkeep=overrides.applied_to(spec.upkeep, spec.settings_version))
 
 
-def _settings_in(record: Record, spec: ClusterSpec) -> Settings:
+def _settings_in(record: SettingsRecord, spec: ClusterSpec) -> Settings:
     """The record's settings. The spec supplies those that the record lacks."""
     settings: Settings = record.settings
     if record.format == 1:

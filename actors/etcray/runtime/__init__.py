@@ -4,7 +4,7 @@ ray_connection  this process's connection to Ray; starts a local Ray or joins a 
 ray_settings    the environment for one `ray.init`; `idle_agent` replaces Ray's unused agents
 ray_directory   the directory of a Ray that etcray started; `ray_logs` bounds its logs
 raylets         probes a node that Ray lists; `node_verdict` (pure) concludes whether it is still there
-looking         whether a silent actor still works, as seen from its own machine
+activity_probe  whether a silent actor still works, as seen from its own machine
 cut_tolerance   how long a network cut a joined Ray survives
 succession      what a launcher needs to replace a supervisor whose node is gone
 ray_protection  when gateways are guarded; warnings about a joined Ray without authentication or TLS

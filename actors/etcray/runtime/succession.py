@@ -22,7 +22,7 @@ HEAD_SECONDS: Final = 2.0
 CHECK_SECONDS: Final = 2.0
 
 
-class Record(msgspec.Struct, frozen=True):
+class SupervisorRecord(msgspec.Struct, frozen=True):
     actor: str
     """The supervisor's actor ID, which a restart by Ray does not change."""
     spec: bytes
@@ -35,11 +35,11 @@ def is_successor() -> bool:
     return SUCCESSOR_VARIABLE in os.environ
 
 
-def record_of_this_actor(spec: bytes) -> Record:
-    return Record(ray_runtime.own_actor_id(), spec, ray_runtime.job_environment(), 0.0)
+def record_of_this_actor(spec: bytes) -> SupervisorRecord:
+    return SupervisorRecord(ray_runtime.own_actor_id(), spec, ray_runtime.job_environment(), 0.0)
 
 
-def keep(cluster: str, own: Record, replace_after: Callable[[], float]) -> None:
+def keep(cluster: str, own: SupervisorRecord, replace_after: Callable[[], float]) -> None:
     """Keep the record current, and end this process once it has a successor: after a network cut, Ray may
     need minutes to deliver the kill. Raises MissingNameError."""
     stored = None
@@ -53,10 +53,10 @@ def keep(cluster: str, own: Record, replace_after: Callable[[], float]) -> None:
         time.sleep(CHECK_SECONDS)
 
 
-def read(cluster: str) -> Record | None:
+def read(cluster: str) -> SupervisorRecord | None:
     """Raises Ray's errors, and MissingNameError."""
     value = ray_private.get_from_head(_key(cluster), HEAD_SECONDS)
-    return msgspec.msgpack.decode(value, type=Record) if value else None
+    return msgspec.msgpack.decode(value, type=SupervisorRecord) if value else None
 
 
 def note_replaced(cluster: str, actor: str) -> None:

@@ -2,9 +2,9 @@
 """Decides when a gateway or a history actor that does not answer is restarted. For members, see `sickness`.
 
 Silence proves nothing: the actor may be busy, its machine overloaded, or the network to it cut. So the
-supervisor has a task *look* at the actor on its own machine (`runtime.looking`). The actor hangs if two looks
-in a row find that it neither answers there nor works. A look that fails or is late is no evidence, and a
-machine that cannot run a task in time could not start a new actor either.
+supervisor has a task *look* at the actor on its own machine (`runtime.activity_probe`). The actor hangs if
+two looks in a row find that it neither answers there nor works. A look that fails or is late is no evidence,
+and a machine that cannot run a task in time could not start a new actor either.
 
 Each restart doubles the waits before the next, so a fault that restarts do not cure causes few of them.
 """

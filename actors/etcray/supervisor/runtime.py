@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 
 from etcray.protocol.spec import ClusterSpec, MemberSpec, Secrets
 from etcray.runtime import inventory, ray_private, ray_runtime, raylets, spec_secrets, state_file
-from etcray.runtime.looking import looker
+from etcray.runtime.activity_probe import probe_function
 from etcray.runtime.node_verdict import Contact
 from etcray.supervisor.calls import Method
 from etcray.supervisor.placement.disks import inspector, remover
@@ -70,7 +70,7 @@ class Runtime(Protocol):
         """The node on which Ray believes the actor to run; empty if it has no known process."""
 
     def look_at(self, record: ActorRecord) -> Future[bool]:
-        """Whether the actor works; see `looking`. The result fails if that cannot be found out."""
+        """Whether the actor works; see `activity_probe`. The result fails if that cannot be found out."""
 
     def create_actor(self, record: ActorRecord, cluster: ClusterSpec, node: str) -> Any:
         """Return the new actor's handle. Raises ValueError if its name is still taken."""
@@ -169,7 +169,7 @@ class RayRuntime:
             node, process_id = ray_private.process_of_actor(record.handle)
             if node:
                 arguments = record.handle, process_id, *record.question
-                future = ray_runtime.run_on(node, looker(), *arguments, is_last=True).future()
+                future = ray_runtime.run_on(node, probe_function(), *arguments, is_last=True).future()
         return future
 
     def create_actor(self, record: ActorRecord, cluster: ClusterSpec, node: str) -> Any:

@@ -168,13 +168,13 @@ class Links(Generic[L]):
 
     def __init__(self, make: Callable[[MemberId, Address], L]) -> None:
         self._make = make
-        self._changing = threading.Lock()
+        self._lock = threading.Lock()
         self.by_member: Mapping[MemberId, L] = {}
         """Replaced as a whole."""
 
     def set_addresses(self, addresses: Mapping[int, Address], *, is_partial: bool = False) -> None:
         """Set the addresses of members. Unless the list `is_partial`, close the links to all others."""
-        with self._changing:
+        with self._lock:
             before = self.by_member
             now = dict(before) if is_partial else {}
             for member, address in ((MemberId(number), address) for number, address in addresses.items()):

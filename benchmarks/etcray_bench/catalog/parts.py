@@ -18,7 +18,7 @@ from etcray_bench.results.records import Sample
 from etcray_bench.results.store import now
 from etcray_storage.files.engine import configure_arrow
 from etcray_storage.log.log import Log
-from etcray_storage.log.record import Record
+from etcray_storage.log.record import LogRecord
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.tables.tables import Tables
@@ -87,7 +87,7 @@ def append(puts: int, directory: Path, *, is_maintained: bool = False) -> Part:
 
     def once() -> None:
         entry = entry_of(log.last_index + 1, requests)
-        log.append(Record(HardState(Term(1), MEMBER_ID, Index(0)), (entry,)))
+        log.append(LogRecord(HardState(Term(1), MEMBER_ID, Index(0)), (entry,)))
         if is_maintained and log.last_index % max(13, 60 - puts // 4) == 0:
             log.maintain()
             if log.first_within(2 * KEPT_BYTES) > log.first_index:

@@ -40,7 +40,7 @@ COLD_VALUES: Final = 120
 """More than a step of scrubbing reads, which would leave them all in DuckDB's cache."""
 COLD_VALUE_BYTES: Final = CACHE_BYTES // 4
 PROVOKE_SECONDS_MAX: Final = 1.0
-DEFRAGMENT: Final = calls.Call("/etcdserverpb.Maintenance/Defragment", b"", bytes, writes=False)
+DEFRAGMENT: Final = calls.PreparedCall("/etcdserverpb.Maintenance/Defragment", b"", bytes, writes=False)
 
 
 class Sickness(NamedTuple):

@@ -41,11 +41,11 @@ return 0
 """
 """The generic cell rate algorithm. Returns the microseconds until a retry, or 0 if the call is admitted."""
 
-Call = Callable[[str], Awaitable[bool]]
+RunOperation = Callable[[str], Awaitable[bool]]
 """Does one operation, for which it may use the cache key. Returns whether the answer is the expected one."""
 
 
-def _of_etcray(client: AsyncClient, operation: str) -> Call:
+def _of_etcray(client: AsyncClient, operation: str) -> RunOperation:
     limiter = client.limiter(LIMITER, RATES.get(operation, 1), PERIOD_SECONDS)
     entries = client.dict(CACHE).cached() if operation == CACHED_READ else client.dict(CACHE)
 
@@ -70,7 +70,7 @@ def _redis_client(url: str) -> Any:
     return redis.asyncio.Redis.from_url(url, max_connections=2**16)
 
 
-def _of_redis(url: str, operation: str) -> Call:
+def _of_redis(url: str, operation: str) -> RunOperation:
     client = _redis_client(url)
     script = client.register_script(GCRA)
 

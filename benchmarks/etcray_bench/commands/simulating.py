@@ -21,7 +21,7 @@ from etcray_bench.results.records import Plan, Point, Sample, Value, Variables, 
 from etcray_bench.results.store import ResultsWriter, Stored, now
 from etcray_bench.simulation import scenario as scenarios
 from etcray_bench.simulation.distributions import table_of
-from etcray_bench.simulation.outcome import Outcome
+from etcray_bench.simulation.outcome import SeedOutcome
 from etcray_bench.simulation.seeds import Runner, runner_at
 from etcray_bench.tables import print_table
 
@@ -110,7 +110,7 @@ def _run_point(
     runner: Runner,
     writer: ResultsWriter,
     progress: Progress,
-) -> Outcome | None:
+) -> SeedOutcome | None:
     """Run and store the seeds that the file lacks. Returns the first outcome that broke a rule."""
     samples: list[Sample] = []
     started_at, saved_at = now(), time.monotonic()
@@ -145,7 +145,7 @@ def _run_point(
     return None
 
 
-def _explain(point: Variables, broken: Outcome, request: Request, run_id: int) -> None:
+def _explain(point: Variables, broken: SeedOutcome, request: Request, run_id: int) -> None:
     seed = int(broken.sample.conditions["seed"])
     title = f"seed {seed} ({name_of(point)}) broke a rule. {broken.violation}"
     print("The members' last steps:", *(f"  {line}" for line in broken.story), sep="\n")

@@ -41,7 +41,7 @@ from etcray_storage.proto import rpc_pb2
 
 POLL_SECONDS: Final = 0.2
 """How often the Raft term is read, and so how late an election may be marked."""
-READ_TERM: Final = calls.Call(
+READ_TERM: Final = calls.PreparedCall(
     "/etcdserverpb.KV/Range",
     rpc_pb2.RangeRequest(key=b"term", serializable=True).SerializeToString(),
     lambda answer: int(rpc_pb2.RangeResponse.FromString(answer).header.raft_term),

@@ -18,7 +18,7 @@ from time import perf_counter
 from typing import Final, NamedTuple
 
 from etcray_bench.load.access import connect
-from etcray_bench.load.connection import Call, Connection
+from etcray_bench.load.connection import Connection, LoadCall
 from etcray_bench.load.errors import ConnectError, LoadError
 from etcray_bench.load.loops import run_loop
 from etcray_bench.results.records import AT_LEAST
@@ -54,7 +54,7 @@ class Answers:
         self.newest_sent = max(self.newest_sent, sent)
 
 
-class _Probe(Call):
+class _Probe(LoadCall):
     def __init__(self, answers: Answers) -> None:
         super().__init__()
         self._answers = answers

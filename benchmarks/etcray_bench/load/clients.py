@@ -13,7 +13,7 @@ from typing import Protocol
 
 from mypy_extensions import mypyc_attr
 
-from etcray_bench.load.connection import Call, Connection
+from etcray_bench.load.connection import Connection, LoadCall
 from etcray_bench.load.errors import RequestFailedError
 
 Request = tuple[str, bytes]
@@ -34,7 +34,7 @@ Choose = Callable[[Writer], int]
 """Returns the number of the next key."""
 
 
-class Client(Call):
+class Client(LoadCall):
     """A logical client, with at most one operation in flight."""
 
     __slots__ = ("connection", "floor", "key", "missing", "number", "sequence", "stamp", "steps")

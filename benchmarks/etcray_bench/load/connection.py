@@ -33,7 +33,7 @@ HEADER_TABLE_BYTES_MAX: Final = 4096
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Call:
+class LoadCall:
     """A call that waits for one response. It can be reused after `answered` or `failed`."""
 
     __slots__ = ("parts", "started")
@@ -123,11 +123,11 @@ class Connection(asyncio.Protocol):
         """Encoded request headers by method, valid until the HPACK table changes."""
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
-        self._pending: dict[int, Call] = {}
+        self._pending: dict[int, LoadCall] = {}
         """Calls by stream ID, and so in the order of their start."""
-        self._kept: dict[int, Call] = {}
+        self._kept: dict[int, LoadCall] = {}
         """The calls whose stream stays open for their next request, by stream."""
-        self._kept_by: dict[Call, int] = {}
+        self._kept_by: dict[LoadCall, int] = {}
         """The inverse of `_kept`."""
         self._kept_bytes: dict[int, int] = {}
         """Bytes received on each of these streams since its last WINDOW_UPDATE."""
@@ -138,7 +138,7 @@ class Connection(asyncio.Protocol):
         self._rest = b""
         self._out = BytesWriter()
         self._is_flush_scheduled = False
-        self._parked: deque[tuple[Call, str, bytes]] = deque()
+        self._parked: deque[tuple[LoadCall, str, bytes]] = deque()
         """Calls that wait for the send window or a free stream, or that need several frames."""
         self._uploads: dict[int, _Upload] = {}
         """The pending calls whose request is only partly sent, by stream."""
@@ -159,7 +159,7 @@ class Connection(asyncio.Protocol):
 
     # --- the calls --------------------------------------------------------------------------------
 
-    def begin(self, call: Call, path: str, message: bytes) -> None:
+    def begin(self, call: LoadCall, path: str, message: bytes) -> None:
         """Start a call. It is sent in the write of this event loop iteration."""
         out = self.begin_short(call, path, len(message))
         if out is not None:
@@ -170,7 +170,7 @@ class Connection(asyncio.Protocol):
         self._send_parked()
         self._flush_soon()
 
-    def begin_short(self, call: Call, path: str, length: int) -> BytesWriter | None:
+    def begin_short(self, call: LoadCall, path: str, length: int) -> BytesWriter | None:
         """As `begin`, but returns the buffer, to which the caller must at once write a message of `length`
         bytes. Returns None if the call has to wait or is too long; use `begin` then."""
         if (
@@ -186,7 +186,7 @@ class Connection(asyncio.Protocol):
         self._flush_soon()
         return self._out
 
-    def begin_next(self, call: Call, path: str, message: bytes) -> None:
+    def begin_next(self, call: LoadCall, path: str, message: bytes) -> None:
         """This works like `begin`, for a short message on the call's own stream, which stays open for its
         next message."""
         if len(message) + GRPC_PREFIX_BYTES > self._credit:
@@ -204,7 +204,7 @@ class Connection(asyncio.Protocol):
 
     def expire(self, started_before: float, error: str) -> None:
         """Cancel and fail the calls that started before `started_before`."""
-        late: list[tuple[int, Call]] = []
+        late: list[tuple[int, LoadCall]] = []
         for stream, call in self._pending.items():
             if call.started >= started_before:
                 break
@@ -407,7 +407,7 @@ class Connection(asyncio.Protocol):
             self._lose(ConnectionError("the connection has run out of stream IDs"))
         self._flush()
 
-    def _on_kept_data(self, stream: int, call: Call, now: float) -> None:
+    def _on_kept_data(self, stream: int, call: LoadCall, now: float) -> None:
         """Handle data on a reused stream, where a response ends with its message."""
         data = b"".join(call.parts)
         size = GRPC_PREFIX_BYTES + int.from_bytes(data[1:GRPC_PREFIX_BYTES], "big")

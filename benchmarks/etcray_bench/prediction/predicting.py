@@ -14,12 +14,12 @@ from etcray_bench.network import VARIABLES, Network, network_of
 from etcray_bench.network.description import PERFECT
 from etcray_bench.prediction.configuration import HARDWARE, Configuration, configuration_of
 from etcray_bench.prediction.costs import Model
-from etcray_bench.prediction.simulation import Outcome, simulate
+from etcray_bench.prediction.simulation import SteadyState, simulate
 from etcray_bench.results.records import ELECTION, PLACES, Point, Prediction, Run, Value, canonical
 from etcray_bench.systems import throttling
 
 
-def predict(model: Model, configuration: Configuration) -> tuple[Outcome, str]:
+def predict(model: Model, configuration: Configuration) -> tuple[SteadyState, str]:
     """Also returns the variables that lie outside the fitted ranges. Raises LaboratoryError."""
     if configuration.transport not in model.transports:
         raise LaboratoryError(f"the model was not fitted for the transport {configuration.transport}")

@@ -34,7 +34,7 @@ _STEPS_PER_CHECK: Final = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outcome:
+class SteadyState:
     requests_per_second: float
     latency_ms_p50: float
     utilization: Mapping[str, float]
@@ -46,7 +46,7 @@ class Outcome:
         return name if share >= SATURATED else WAITING
 
 
-def simulate(configuration: Configuration, costs: Costs, rounds: int = ROUNDS) -> Outcome:
+def simulate(configuration: Configuration, costs: Costs, rounds: int = ROUNDS) -> SteadyState:
     """The same arguments give the same outcome. Raises LaboratoryError."""
     world = World(configuration, costs, STARTED_AT)
     _start(world)
@@ -64,7 +64,7 @@ def simulate(configuration: Configuration, costs: Costs, rounds: int = ROUNDS) -
     utilization = _utilization(world, seconds)
     # Background work can pile up in so short a time. A real member slows its writes down until it keeps up.
     excess = max([1.0, *utilization.values()])
-    return Outcome(
+    return SteadyState(
         requests_per_second=totals[-1] / seconds / excess,
         latency_ms_p50=1e3 * excess * latencies[bisect_left(totals, totals[-1] / 2)][0],
         utilization={name: share / excess for name, share in utilization.items()},

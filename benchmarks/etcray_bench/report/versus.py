@@ -15,6 +15,7 @@ from etcray_bench.tables import FAILED, Table
 
 FAILOVER: Final = "failover"
 ROLES: Final = ("gateway", "leader", "followers", "history", "ray")
+PERCENTILES: Final = ("p50", "p99")
 
 
 def tables_of(run: Run) -> list[Table]:
@@ -31,11 +32,11 @@ def tables_of(run: Run) -> list[Table]:
         "",
     )
     cost = ("load", "system", *ROLES, "generator", "requests per entry")
-    found = [
+    tables = [
         Table(title, speed, speed_rows(run), 2),
         Table("CPU per request in us; per log entry in ms in brackets", cost, cost_rows(run), 2),
     ]
-    return [table for table in found if table.rows]
+    return [table for table in tables if table.rows]
 
 
 def speed_rows(run: Run) -> list[tuple[str, ...]]:
@@ -47,39 +48,41 @@ def speed_rows(run: Run) -> list[tuple[str, ...]]:
     for (load, system), point in points.items():
         if system == "etcd":
             continue
-        other = points.get((load, "etcd"))
-        both = (other.samples if other else (), point.samples)
-        error = point.error or (other.error if other else "")
+        etcd = points.get((load, "etcd"))
+        sides = (etcd.samples if etcd else (), point.samples)
+        error = point.error or (etcd.error if etcd else "")
         failed = f"{FAILED}: {error}" if error else ""
         if load == FAILOVER:
-            rows.append((f"{load} (pause, ms)", system, *_compared(both, PAUSE), "", "", failed))
+            rows.append((f"{load} (pause, ms)", system, *_compared(sides, PAUSE), "", "", failed))
         else:
-            latencies = [" / ".join(_short(samples, share) for samples in both) for share in ("p50", "p99")]
-            rows.append((load, system, *_compared(both, THROUGHPUT), *latencies, failed))
+            latencies = [
+                " / ".join(_latency(samples, percentile) for samples in sides) for percentile in PERCENTILES
+            ]
+            rows.append((load, system, *_compared(sides, THROUGHPUT), *latencies, failed))
     return rows
 
 
-def _compared(both: Sequence[Sequence[Sample]], name: str) -> tuple[str, str, str]:
-    """The cells for etcd, for etcray, and for their ratio."""
-    theirs, ours = (values(samples, name) for samples in both)
+def _compared(sides: Sequence[Sequence[Sample]], name: str) -> tuple[str, str, str]:
+    """The cells for etcd, for etcray, and for their ratio. `sides` has etcd's samples, then etcray's."""
+    theirs, ours = (values(samples, name) for samples in sides)
     ratio = ""
     if ours and theirs:
-        found = contrast(theirs, ours)
-        ratio, bounds = change_cells(found)
-        ratio += f" ({bounds})" if found.change.interval else ""
-        ratio += "" if found.is_clear else f", {found.verdict}"
-    return at_least(both[0], name) or _spread(theirs), at_least(both[1], name) or _spread(ours), ratio
+        difference = contrast(theirs, ours)
+        ratio, bounds = change_cells(difference)
+        ratio += f" ({bounds})" if difference.change.interval else ""
+        ratio += "" if difference.is_clear else f", {difference.verdict}"
+    return at_least(sides[0], name) or _spread(theirs), at_least(sides[1], name) or _spread(ours), ratio
 
 
-def _spread(found: Sequence[float]) -> str:
-    if len(found) < 2:
-        return f"{found[0]:,.0f}" if found else ""
-    return f"{estimate(found).value:,.0f} ({min(found):,.0f}-{max(found):,.0f})"
+def _spread(measured: Sequence[float]) -> str:
+    if len(measured) < 2:
+        return f"{measured[0]:,.0f}" if measured else ""
+    return f"{estimate(measured).value:,.0f} ({min(measured):,.0f}-{max(measured):,.0f})"
 
 
-def _short(samples: Sequence[Sample], share: str) -> str:
-    found = values(samples, f"latency_ms_{share}")
-    return f"{estimate(found).value:.2f}" if found else ""
+def _latency(samples: Sequence[Sample], percentile: str) -> str:
+    measured = values(samples, f"latency_ms_{percentile}")
+    return f"{estimate(measured).value:.2f}" if measured else ""
 
 
 def cost_rows(run: Run) -> list[tuple[str, ...]]:
@@ -92,7 +95,7 @@ def cost_rows(run: Run) -> list[tuple[str, ...]]:
             continue
         generator = median(sample.generator_cpu_seconds / sample.requests for sample in loads) * 1e6
         writes = all(sample.log_entries > 10 * sample.seconds for sample in loads)
-        entries = f"{median(each.requests / each.log_entries for each in loads):.1f}" if writes else ""
+        entries = f"{median(load.requests / load.log_entries for load in loads):.1f}" if writes else ""
         costs = [_cost(loads, role, per_entry=writes and role in ("leader", "followers")) for role in ROLES]
         names = (str(point.variables["load"]), str(point.variables["system"]))
         rows.append((*names, *costs, f"{generator:.0f}", entries))
@@ -105,5 +108,5 @@ def _cost(samples: Iterable[Sample], role: str, *, per_entry: bool) -> str:
         return ""
     text = f"{median(sample.roles[role].cpu_seconds / sample.requests for sample in loads) * 1e6:.0f}"
     if per_entry:
-        text += f" [{median(each.roles[role].cpu_seconds / each.log_entries for each in loads) * 1e3:.2f}]"
+        text += f" [{median(load.roles[role].cpu_seconds / load.log_entries for load in loads) * 1e3:.2f}]"
     return text

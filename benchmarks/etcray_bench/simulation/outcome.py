@@ -40,7 +40,7 @@ SLICES: Final = 30
 MESSAGES_BEFORE_VIOLATION: Final = 200
 
 
-class Outcome(NamedTuple):
+class SeedOutcome(NamedTuple):
     sample: Sample
     violation: str = ""
     """The rule that was broken, and where that was noticed."""
@@ -48,7 +48,7 @@ class Outcome(NamedTuple):
     """The last steps before it."""
 
 
-def simulate(scenario: Scenario, seed: int, *, is_detailed: bool = True) -> Outcome:
+def simulate(scenario: Scenario, seed: int, *, is_detailed: bool = True) -> SeedOutcome:
     """Run one seed. The sample has rows for a timeline and a diagram if `is_detailed`, or if a rule broke."""
     conditions = {**scenario.conditions, "seed": seed}
     sample = Sample(system=SIMULATED, started_at=now(), seconds=0.0, conditions=conditions)
@@ -60,12 +60,12 @@ def simulate(scenario: Scenario, seed: int, *, is_detailed: bool = True) -> Outc
         return _broken(cluster, sample, error)
     sample = replace(sample, seconds=cluster.moment() - cluster.recording.origin)
     if isinstance(run, Schedule):
-        return Outcome(replace(sample, log_entries=len(run.checker.committed) - 1))
+        return SeedOutcome(replace(sample, log_entries=len(run.checker.committed) - 1))
     sample = _measured(run, sample)
-    return Outcome(_with_details(run, sample) if is_detailed else sample)
+    return SeedOutcome(_with_details(run, sample) if is_detailed else sample)
 
 
-def _broken(cluster: CheckedCluster, sample: Sample, error: Exception) -> Outcome:
+def _broken(cluster: CheckedCluster, sample: Sample, error: Exception) -> SeedOutcome:
     frame, recording, moment = (
         traceback.extract_tb(error.__traceback__)[-1],
         cluster.recording,
@@ -80,7 +80,7 @@ def _broken(cluster: CheckedCluster, sample: Sample, error: Exception) -> Outcom
         raft_events=recording.member_events(),
         messages=recording.messages(list(recording.flights)[-MESSAGES_BEFORE_VIOLATION:]),
     )
-    return Outcome(sample, f"{what} ({Path(frame.filename).name}:{frame.lineno})", tuple(cluster.story()))
+    return SeedOutcome(sample, f"{what} ({Path(frame.filename).name}:{frame.lineno})", tuple(cluster.story()))
 
 
 def _measured(run: TimedRun, sample: Sample) -> Sample:

@@ -11,17 +11,17 @@ from typing import Any, Final
 from etcray.runtime import ray_connection, ray_runtime
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.results.environment import code_digest
-from etcray_bench.simulation.outcome import Outcome, simulate
+from etcray_bench.simulation.outcome import SeedOutcome, simulate
 from etcray_bench.simulation.scenario import Scenario
 
 TASKS_PER_CPU: Final = 2
 TASK_SEEDS_MAX: Final = 20
 
-Runner = Callable[[Scenario, range, int], Generator[Outcome, None, None]]
+Runner = Callable[[Scenario, range, int], Generator[SeedOutcome, None, None]]
 """Yields the outcomes of these seeds in their order. The last argument is the seed that keeps its details."""
 
 
-def here(scenario: Scenario, seeds: range, detailed: int) -> Generator[Outcome]:
+def here(scenario: Scenario, seeds: range, detailed: int) -> Generator[SeedOutcome]:
     for seed in seeds:
         yield simulate(scenario, seed, is_detailed=seed == detailed)
 
@@ -42,7 +42,7 @@ def runner_at(address: str) -> Iterator[Runner]:
         ray_connection.leave(session)
 
 
-def _on_ray(cpus: int, scenario: Scenario, seeds: range, detailed: int) -> Generator[Outcome]:
+def _on_ray(cpus: int, scenario: Scenario, seeds: range, detailed: int) -> Generator[SeedOutcome]:
     import ray
 
     task: Any = ray.remote(_run_task)
@@ -67,7 +67,7 @@ def _on_ray(cpus: int, scenario: Scenario, seeds: range, detailed: int) -> Gener
             ray_runtime.cancel(reference)
 
 
-def _run_task(scenario: Scenario, seeds: range, detailed: int, code: str) -> list[Outcome] | None:
+def _run_task(scenario: Scenario, seeds: range, detailed: int, code: str) -> list[SeedOutcome] | None:
     """None if this node would simulate another Raft than the caller has."""
     return list(here(scenario, seeds, detailed)) if _loaded_code() == code else None
 

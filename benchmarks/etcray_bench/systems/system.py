@@ -28,7 +28,7 @@ from etcray_bench.systems.spec import ETCRAY, SystemSpec
 
 HEAL_SECONDS_MAX: Final = 60.0
 RESET_SECONDS_MAX: Final = 300.0
-DEFRAGMENT: Final = calls.Call("/etcdserverpb.Maintenance/Defragment", b"", bytes, writes=False)
+DEFRAGMENT: Final = calls.PreparedCall("/etcdserverpb.Maintenance/Defragment", b"", bytes, writes=False)
 PRELOADED: Final = "store/"
 """The prefix of a spec's `preload_keys`."""
 WORKING_ROLES: Final = ("leader", "followers", "gateway", "history")

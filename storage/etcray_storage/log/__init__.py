@@ -43,7 +43,7 @@ Out of scope
 """
 
 from etcray_storage.log.log import CompactedError, Log
-from etcray_storage.log.record import Record
+from etcray_storage.log.record import LogRecord
 from etcray_storage.log.writer import LogWriter
 
-__all__ = ["CompactedError", "Log", "LogWriter", "Record"]
+__all__ = ["CompactedError", "Log", "LogRecord", "LogWriter"]

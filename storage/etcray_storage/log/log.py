@@ -24,7 +24,7 @@ from etcray_storage.log.preallocation import PreallocatedFiles
 from etcray_storage.log.record import (
     FORMAT,
     Checksum,
-    Record,
+    LogRecord,
     SegmentHeader,
     Sequence,
     check_record,
@@ -254,7 +254,7 @@ class Log:
 
     # --- writing --------------------------------------------------------------------------------
 
-    def append(self, record: Record) -> None:
+    def append(self, record: LogRecord) -> None:
         """Make a record durable, in one commit. After StorageFullError nothing changed, and a later append
         may succeed. After StorageFatalError the files' contents are unknown, and every call raises it."""
         with self._append_lock:

@@ -30,7 +30,7 @@ FORMAT: Final = 1
 """Version of rows and segment headers. The layout of segments has its own: see `segment`."""
 
 
-class Record(msgspec.Struct, frozen=True):
+class LogRecord(msgspec.Struct, frozen=True):
     """The unit of atomic log writes: a hard state and its entries."""
 
     hard_state: HardState
@@ -124,7 +124,7 @@ encode_header = msgspec.msgpack.Encoder().encode
 decode_header = msgspec.msgpack.Decoder(SegmentHeader).decode
 
 
-def check_record(record: Record, old: HardState, base_index: Index, last_index: Index) -> None:
+def check_record(record: LogRecord, old: HardState, base_index: Index, last_index: Index) -> None:
     """Assert that the record may be appended to a log in this state."""
     new, entries = record.hard_state, record.entries
     assert new.term >= old.term, f"term goes back from {old.term} to {new.term}"
@@ -138,7 +138,7 @@ def check_record(record: Record, old: HardState, base_index: Index, last_index: 
     assert entries[-1].index - first == len(entries) - 1, f"entries from {first} on are not contiguous"
 
 
-def merge(records: list[Record]) -> Record:
+def merge(records: list[LogRecord]) -> LogRecord:
     """Merge records into one with the same effect as appending them in order. A later record's entries
     replace an earlier one's from their first index on, and the last hard state wins."""
     assert records, "nothing to merge"
@@ -152,4 +152,4 @@ def merge(records: list[Record]) -> Record:
                 assert first <= entries[-1].index + 1, f"gap between {entries[-1].index} and {first}"
                 del entries[max(first - entries[0].index, 0) :]
             entries.extend(record.entries)
-    return Record(records[-1].hard_state, tuple(entries))
+    return LogRecord(records[-1].hard_state, tuple(entries))

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, final
 
 from etcray_storage.errors import StorageFullError
 from etcray_storage.log.log import Log
-from etcray_storage.log.record import Record, merge
+from etcray_storage.log.record import LogRecord, merge
 from etcray_storage.protocol import limits
 from etcray_storage.protocol.types import HardState, Index, Term
 from etcray_storage.support.histogram import disk_histogram
@@ -43,7 +43,7 @@ class _Reset:
 
 
 class _Job(NamedTuple):
-    work: Record | _Reset
+    work: LogRecord | _Reset
     on_durable: Callable[[], None]
     bytes: int
 
@@ -73,7 +73,7 @@ class LogWriter:
         self._on_slow: Final = on_slow
         """Called after a write that took longer than SLOW_WRITE_SECONDS, with how long."""
         self._jobs: Final[deque[_Job]] = deque()
-        self._turn = threading.Lock()
+        self._write_lock = threading.Lock()
         """The one thread that takes jobs and writes holds this lock."""
         self._recent_seconds = deque([0.0] * RECENT_WRITES, maxlen=RECENT_WRITES)
         """The durations of the last writes, oldest first."""
@@ -93,7 +93,7 @@ class LogWriter:
         """The median duration of the last writes. Any thread may ask."""
         return sorted(self._recent_seconds)[RECENT_WRITES // 2]
 
-    def submit(self, record: Record, on_durable: Callable[[], None]) -> None:
+    def submit(self, record: LogRecord, on_durable: Callable[[], None]) -> None:
         """Queue a record. It waits for the next `write` or `wake`."""
         self._put(_Job(record, on_durable, sum(len(entry.data) for entry in record.entries)))
 
@@ -119,7 +119,7 @@ class LogWriter:
         If B submits after A's check, the turn is free when B tries to take it.
         """
         if self._recent_seconds[-1] <= seconds_max and self._jobs:
-            if not self._turn.acquire(blocking=False):
+            if not self._write_lock.acquire(blocking=False):
                 return
             self._write_next()
         self.wake()
@@ -132,7 +132,7 @@ class LogWriter:
             self._wakeups.put(True)
             self._wakeups.put(False)
         self._runner.join()
-        with self._turn:
+        with self._write_lock:
             pass  # the last record may be with another thread
 
     def _put(self, job: _Job) -> None:
@@ -144,7 +144,7 @@ class LogWriter:
     def _run(self) -> None:
         while self._wakeups.get() and not self._has_failed:
             while self._jobs and not self._has_failed:
-                self._turn.acquire()
+                self._write_lock.acquire()
                 self._write_next()
 
     def _write_next(self) -> None:
@@ -168,7 +168,7 @@ class LogWriter:
             self._wakeups.put(False)
             self._on_failure(e)
         finally:
-            self._turn.release()
+            self._write_lock.release()
 
     def _store(self, jobs: list[_Job]) -> None:
         try:
@@ -183,7 +183,7 @@ class LogWriter:
         if isinstance(work, _Reset):
             self._log.reset(work.index, work.term, work.hard_state)
         else:
-            self._log.append(merge([each.work for each in jobs if isinstance(each.work, Record)]))
+            self._log.append(merge([each.work for each in jobs if isinstance(each.work, LogRecord)]))
 
     def _gather(self) -> list[_Job]:
         """The next jobs that can be written together. A reset goes alone."""

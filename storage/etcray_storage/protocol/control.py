@@ -73,7 +73,7 @@ class Control(msgspec.Struct, frozen=True, kw_only=True):
     settings_version: int = 0
     """It is 0 until the settings are first stored."""
     settings: bytes = b""
-    """The encoded settings; see `etcray.protocol.logged_settings.Record`."""
+    """The encoded settings; see `etcray.protocol.logged_settings.SettingsRecord`."""
     erasures: tuple[ErasureRecord, ...] = ()
     prunings: tuple[Pruning, ...] = ()
 

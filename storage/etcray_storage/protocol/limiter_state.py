@@ -48,7 +48,7 @@ class Period(NamedTuple):
     idle_at_ms: int
 
 
-class Outcome(NamedTuple):
+class AdmitResult(NamedTuple):
     shown: bytes
     state: bytes
     """The key's new value; empty if it stays as it is."""
@@ -93,13 +93,15 @@ def moved_by(state: bytes, ms: int) -> bytes:
     )
 
 
-def admit(state: bytes, request: AdmitRequest, now_ms: int) -> Outcome:
+def admit(state: bytes, request: AdmitRequest, now_ms: int) -> AdmitResult:
     period_ms: int = request.period_ms
     periods = _read(state, period_ms, now_ms)
     own = periods.get(period_ms)
     if own is None and len(periods) >= PERIODS_MAX:
         free_in = min([one.idle_at_ms for one in periods.values()]) - now_ms
-        return Outcome(_window(now_ms, LINE_MS_MAX + 1, [(max(free_in, LINE_MS_MAX + 2), RATE_MAX)]), b"", 0)
+        return AdmitResult(
+            _window(now_ms, LINE_MS_MAX + 1, [(max(free_in, LINE_MS_MAX + 2), RATE_MAX)]), b"", 0
+        )
     before, claim = (own.window, own.claim) if own else (b"", None)
 
     window = before
@@ -118,9 +120,9 @@ def admit(state: bytes, request: AdmitRequest, now_ms: int) -> Outcome:
     elif window and request.waiter and (claim is None or not _goes_first(claim, request, now_ms)):
         claim = Claim(request.waiter, max(0, now_ms - request.waited_ms), now_ms + CLAIM_MS, request.cost)
     elif window == before:
-        return Outcome(shown, b"", 0)
+        return AdmitResult(shown, b"", 0)
     periods[period_ms] = _period(window, claim)
-    return Outcome(shown, _written(periods), max([one.idle_at_ms for one in periods.values()]))
+    return AdmitResult(shown, _written(periods), max([one.idle_at_ms for one in periods.values()]))
 
 
 def _goes_first(claim: Claim, request: AdmitRequest, now_ms: int) -> bool:

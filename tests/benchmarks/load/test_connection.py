@@ -10,7 +10,7 @@ import hpack
 import pytest
 
 from etcray.protocol import http2_frames as frames
-from etcray_bench.load.connection import CREDIT_RENEWED_BYTES, SHORT_MESSAGE_BYTES_MAX, Call, Connection
+from etcray_bench.load.connection import CREDIT_RENEWED_BYTES, SHORT_MESSAGE_BYTES_MAX, Connection, LoadCall
 
 MESSAGE = b"\0" + SHORT_MESSAGE_BYTES_MAX.to_bytes(4, "big") + bytes(SHORT_MESSAGE_BYTES_MAX)
 """Fills one frame."""
@@ -24,7 +24,7 @@ class Socket:
         self.connection.data_received(frames.settings({}))
 
 
-class Outcomes(Call):
+class Outcomes(LoadCall):
     def __init__(self) -> None:
         super().__init__()
         self.errors = []

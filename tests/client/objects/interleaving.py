@@ -57,7 +57,7 @@ class World:
         self.invariant = lambda: None
         self.requests = self.wakeups = self.lost_answers = 0
         self._faults = faults
-        self._late: list[calls.Call] = []
+        self._late: list[calls.PreparedCall] = []
         self._leases: list[OwnedLease] = []
 
     def context(self, skew: float = 0.0) -> Context:
@@ -159,11 +159,11 @@ class World:
         kind = NotAnsweredError if step.writes and fate != "refused" else UnavailableError
         raise kind(Code.UNAVAILABLE, "injected")
 
-    def _apply_quietly(self, call: calls.Call) -> None:
+    def _apply_quietly(self, call: calls.PreparedCall) -> None:
         with suppress(EtcrayError):
             self._apply(call)
 
-    def _apply(self, call: calls.Call) -> Any:
+    def _apply(self, call: calls.PreparedCall) -> Any:
         result = self.client._call(call)
         if call.writes or call.method.endswith("Revoke") or caching.written_ranges(call):
             found = self.client.get_prefix("")

@@ -78,7 +78,7 @@ class TimedWorld(World):
                 self.down_until = self.now + self.random.uniform(0.1, 3)
                 self.driver.restart()
             elif deletes:
-                self._apply_quietly(calls.Call("EXPIRE_KEYS", b"", bytes, writes=True))
+                self._apply_quietly(calls.PreparedCall("EXPIRE_KEYS", b"", bytes, writes=True))
 
 
 def most_in_a_period(starts, per):
@@ -132,7 +132,7 @@ def test_a_flood_gets_the_rate_and_no_more_and_stays_out_of_the_log(seed):
         assert 3 <= most_in_a_period(admitted, 1.999) <= 5
     assert world.commands < len(refused) / 4
     world.now, world.down_until = world.now + 2.1, 0
-    world._apply(calls.Call("EXPIRE_KEYS", b"", bytes, writes=True))
+    world._apply(calls.PreparedCall("EXPIRE_KEYS", b"", bytes, writes=True))
     assert world.driver.machine.key_count == 0
 
 

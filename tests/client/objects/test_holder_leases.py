@@ -37,7 +37,7 @@ def test_a_listed_lease_ends_with_its_holder_and_passes_to_no_other(kv, hold):
             listed.append(newest_lease(kv))
             request = PutRequest(key=f"attached/{name}".encode(), lease=listed[-1]).SerializeToString()
             kv._call(
-                calls.Call("/etcdserverpb.KV/Put", request, bytes, writes=True)
+                calls.PreparedCall("/etcdserverpb.KV/Put", request, bytes, writes=True)
             )  # as another process would
     for stack, _ in held.values():
         stack.close()

@@ -29,7 +29,7 @@ def test_followers_that_have_not_applied_a_compaction_serve_no_new_watcher(tmp_p
         compacted = rng.choice(revisions[1:])
         with ExitStack() as not_applying:
             for member in cluster.followers():
-                not_applying.enter_context(cluster.board.members[member]._require_open().applier._turn)
+                not_applying.enter_context(cluster.board.members[member]._require_open().applier._apply_lock)
             client.compact(compacted)
             start = rng.randrange(1, compacted)
             with pytest.raises(CompactedError), client.watch("key", start_revision=start) as events:

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.direct_stream import GatheredResponses
 from etcray.gateway.http.request_head import HeaderFields
 from etcray.gateway.server import GatewayServer
@@ -70,7 +70,7 @@ class Stream(GatheredResponses):
 
     def __init__(self, server: GatewayServer, by: By | None) -> None:
         super().__init__(lambda: None)
-        call = Call(WATCH, HeaderFields([]))
+        call = CallInfo(WATCH, HeaderFields([]))
         call.by = by
         self._session = server._router.direct_stream_handlers[WATCH](call, self)
         self.responses: list[rpc.WatchResponse] = []
@@ -111,7 +111,7 @@ class World:
         """The store's revision when a user last had the permission for a key."""
 
     async def call(self, server: GatewayServer, method: str, request: Any) -> bytes:
-        call = Call(f"/etcdserverpb.{method}", HeaderFields([]))
+        call = CallInfo(f"/etcdserverpb.{method}", HeaderFields([]))
         call.by = ROOT
         return await server._router.unary_handlers[f"/etcdserverpb.{method}"](
             request.SerializeToString(), call

@@ -18,7 +18,7 @@ import pytest
 
 from etcray_storage.errors import DataDirectoryError, StorageFatalError, StorageFullError
 from etcray_storage.files.syncing import sync_directory
-from etcray_storage.log import CompactedError, Log, Record
+from etcray_storage.log import CompactedError, Log, LogRecord
 from etcray_storage.log import log as log_module
 from etcray_storage.log.high_water_mark import HighWaterMarkFile
 from etcray_storage.log.journal import Journal
@@ -55,7 +55,7 @@ def test_new_log_is_empty_and_knows_that_it_is_new(tmp_path: Path) -> None:
 def test_hard_state_without_entries_survives_reopening(tmp_path: Path) -> None:
     log = Log.open(tmp_path / "log")
     vote = HardState(Term(4), MemberId(1 << 63), Index(0))
-    log.append(Record(vote, ()))
+    log.append(LogRecord(vote, ()))
     log.close()
     again = Log.open(tmp_path / "log")
     assert again.hard_state == vote
@@ -85,7 +85,7 @@ def test_kind_of_an_entry_survives_reopening(tmp_path: Path) -> None:
     log = small(tmp_path / "log")
     kinds = [EntryKind.COMMANDS, EntryKind.MEMBERSHIP, EntryKind.COMMANDS]
     entries = tuple(Entry(Index(n + 1), Term(1), kind, b"x") for n, kind in enumerate(kinds))
-    log.append(Record(HardState(Term(1)), entries))
+    log.append(LogRecord(HardState(Term(1)), entries))
     assert all_entries(log) == list(entries)
     log.close()
     again = small(tmp_path / "log")
@@ -151,9 +151,9 @@ def test_the_newest_entries_that_fit_a_number_of_bytes_are_known(tmp_path: Path)
 
 def test_compaction_removes_files_and_keeps_the_hard_state(tmp_path: Path) -> None:
     log = small(tmp_path / "log")
-    log.append(Record(HardState(Term(9), MemberId(3), Index(0)), ()))
+    log.append(LogRecord(HardState(Term(9), MemberId(3), Index(0)), ()))
     for index in range(1, 20):
-        log.append(Record(log.hard_state, (entry(index, 9),)))
+        log.append(LogRecord(log.hard_state, (entry(index, 9),)))
     before = len(log_files(tmp_path / "log"))
     log.compact(Index(17))
     assert len(log_files(tmp_path / "log")) < before

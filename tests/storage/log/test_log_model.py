@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from etcray_storage.log import CompactedError, Log, Record
+from etcray_storage.log import CompactedError, Log, LogRecord
 from etcray_storage.log.columns import entry_row
 from etcray_storage.protocol.types import Entry, EntryKind, HardState, Index, MemberId, Term
 from tests.storage.log_workload import all_rows, convert_closed
@@ -65,7 +65,7 @@ class LogMachine(RuleBasedStateMachine):
             for n, size in enumerate(sizes)
         )
         hard_state = HardState(Term(term), MemberId(vote), self.hard_state.commit)
-        self.log.append(Record(hard_state, entries))
+        self.log.append(LogRecord(hard_state, entries))
         if entries:
             self.entries[first - self.base[0] - 1 :] = entries
         self.hard_state = hard_state

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from etcray_storage.errors import StorageCorruptError, StorageFullError
-from etcray_storage.log import Log, Record, segment_writer, table
+from etcray_storage.log import Log, LogRecord, segment_writer, table
 from etcray_storage.log import log as log_module
 from etcray_storage.log.columns import entry_row
 from etcray_storage.log.journal import Journal
@@ -62,7 +62,7 @@ def test_any_duckdb_reads_the_columns_of_a_segment(tmp_path: Path) -> None:
     data = [b"", commands((0xAB, 2), (2**64 - 1, 1), (0xAB, 4)), commands((0, 1), time_ms=-1), b"\xc1"]
     kinds = [EntryKind.COMMANDS, EntryKind.COMMANDS, EntryKind.MEMBERSHIP, EntryKind.COMMANDS]
     entries = [Entry(Index(n + 1), Term(3), kinds[n], data[n]) for n in range(4)]
-    log.append(Record(HardState(Term(3), MemberId(2**64 - 1)), tuple(entries)))
+    log.append(LogRecord(HardState(Term(3), MemberId(2**64 - 1)), tuple(entries)))
     log.journal_seconds = 0
     log.maintain()
     assert all_rows(log) == [entry_row(each) for each in entries]

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcray_storage.errors import StorageFatalError
-from etcray_storage.log import Log, LogWriter, Record
+from etcray_storage.log import Log, LogRecord, LogWriter
 from etcray_storage.log.record import merge
 from etcray_storage.protocol.types import Entry, HardState, Index, MemberId, Term
 from tests.storage.log_workload import all_entries, break_journal, entry, record, small
@@ -19,11 +19,11 @@ from tests.storage.log_workload import all_entries, break_journal, entry, record
 class _HeldLog(Log):
     """A log whose appends wait until the test lets them go."""
 
-    appended: list[Record]
+    appended: list[LogRecord]
     gate: threading.Semaphore
     entered: threading.Semaphore
 
-    def append(self, record: Record) -> None:
+    def append(self, record: LogRecord) -> None:
         self.entered.release()
         self.gate.acquire()
         self.appended.append(record)

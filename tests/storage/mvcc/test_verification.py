@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from etcray_storage.errors import StorageCorruptError
-from etcray_storage.log import Log, Record, verification
+from etcray_storage.log import Log, LogRecord, verification
 from etcray_storage.log.verification import Verifier as LogVerifier
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.rows import RevisionRow
@@ -241,7 +241,7 @@ def test_sound_tables_are_never_called_damaged(
 def append(log: Log, count: int, size: int = 300) -> None:
     for _ in range(count):
         entry = Entry(Index(log.last_index + 1), Term(1), EntryKind.COMMANDS, os.urandom(size))
-        log.append(Record(HardState(Term(1), MemberId(1), Index(0)), (entry,)))
+        log.append(LogRecord(HardState(Term(1), MemberId(1), Index(0)), (entry,)))
     convert_closed(log)
 
 

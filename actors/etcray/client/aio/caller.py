@@ -99,7 +99,7 @@ class AsyncCaller:
         identity.share(sharing.shared((LoginState, key), LoginState))
         return AsyncLogin(pool, identity)
 
-    async def _call(self, call: calls.Call[Result]) -> Result:
+    async def _call(self, call: calls.PreparedCall[Result]) -> Result:
         """A store without deadlines gets leases in place of the TTLs in a transaction; see `expiry`."""
         context = self._objects
         if context.lacks(expiry.FEATURE):
@@ -114,7 +114,7 @@ class AsyncCaller:
         context.note_lack(expiry.FEATURE)
         return result
 
-    async def _with_leases(self, call: calls.Call[Result]) -> calls.Call[Result] | None:
+    async def _with_leases(self, call: calls.PreparedCall[Result]) -> calls.PreparedCall[Result] | None:
         request = expiry.request_with_ttls(call)
         if request is None:
             return None
@@ -125,7 +125,7 @@ class AsyncCaller:
                 grant.is_taken = True
         return replace(call, request=request.SerializeToString())
 
-    async def _send(self, call: calls.Call[Result]) -> Result:
+    async def _send(self, call: calls.PreparedCall[Result]) -> Result:
         method, request = call.method, call.request
         try:
             answer = await self._repeat(

@@ -22,7 +22,7 @@ from weakref import WeakKeyDictionary, WeakSet
 from etcray.client.aio.loops import PerLoop, Tasks, call_in, running_loop
 from etcray.client.aio.waiters import Waiters
 from etcray.client.core import forks, lanes, sharing
-from etcray.client.core.http2 import Call, Http2, Metadata, forget_ended
+from etcray.client.core.http2 import Http2, Http2Call, Metadata, forget_ended
 from etcray.client.core.lanes import Lane
 from etcray.client.core.sockets import (
     NO_GREETING,
@@ -128,7 +128,7 @@ class Connection:
         return self._http2.is_usable
 
     @_discards_if_interrupted
-    def begin(self, call: Call, request: bytes | None = None) -> None:
+    def begin(self, call: Http2Call, request: bytes | None = None) -> None:
         """Start a call. Pass `request` for a unary one. Raises `CallError`."""
         if not self._http2.is_usable or not self._is_in_this_loop():
             raise CallError(Code.UNAVAILABLE, self._loss or "the server is shutting down", Reach.NOT_RECEIVED)
@@ -142,12 +142,12 @@ class Connection:
             self._check_keepalive()
 
     @_discards_if_interrupted
-    def send(self, call: Call, request: bytes, *, is_last: bool) -> None:
+    def send(self, call: Http2Call, request: bytes, *, is_last: bool) -> None:
         if not call.is_over:
             self._http2.send(call, request, is_last=is_last)
             self._flush_soon()
 
-    async def answer(self, call: Call, until: float) -> bytes:
+    async def answer(self, call: Http2Call, until: float) -> bytes:
         """Wait for the response of a unary call. Raises `CallError`."""
         while not call.is_over:
             await self._wait(call, until)
@@ -156,7 +156,7 @@ class Connection:
             raise CallError(Code.INTERNAL, "the response has no message", Reach.UNKNOWN)
         return call.messages.popleft()
 
-    async def next_message(self, call: Call, until: float) -> bytes | None:
+    async def next_message(self, call: Http2Call, until: float) -> bytes | None:
         """Wait for the next response message; None at the end of the stream. Raises `CallError`."""
         while not call.messages and not call.is_over:
             await self._wait(call, until)
@@ -168,7 +168,9 @@ class Connection:
         return None
 
     @_discards_if_interrupted
-    def cancel(self, call: Call, code: Code = Code.CANCELED, reason: str = "the call was cancelled") -> None:
+    def cancel(
+        self, call: Http2Call, code: Code = Code.CANCELED, reason: str = "the call was cancelled"
+    ) -> None:
         """Cancel the call, and wake the task that waits for it."""
         if call.is_over:
             return
@@ -178,7 +180,7 @@ class Connection:
             self._keepalive_timer.cancel()
             self._check_keepalive()
 
-    def abandon(self, call: Call) -> None:
+    def abandon(self, call: Http2Call) -> None:
         """Fail a call whose client was closed. Any thread may call this."""
 
         def abandon() -> None:
@@ -192,7 +194,7 @@ class Connection:
         """Close the socket, and fail all calls."""
         self._lose("the client was closed")
 
-    async def _wait(self, call: Call, until: float) -> None:
+    async def _wait(self, call: Http2Call, until: float) -> None:
         """Wait for a message or the end. A timeout, or the cancellation of the task, cancels the call."""
         waiters = self._waiters
         if waiters is None:  # an interrupt has kept the call from ending with the others
@@ -206,7 +208,7 @@ class Connection:
         finally:
             waiters.remove(call)
 
-    def _time_out(self, call: Call) -> None:
+    def _time_out(self, call: Http2Call) -> None:
         self.cancel(call, Code.DEADLINE_EXCEEDED, "timed out waiting for a response")
 
     # --- the socket -------------------------------------------------------------------------------
@@ -300,7 +302,7 @@ class Connection:
 class Stream:
     """A bidirectional streaming call. Iterating over it yields the server's messages."""
 
-    def __init__(self, connection: Connection, call: Call, until: float) -> None:
+    def __init__(self, connection: Connection, call: Http2Call, until: float) -> None:
         self._connection, self._call, self._until = connection, call, until
         self.failed: Callable[[CallError], object] = _ignore
         """The reader calls this with the error that ended the stream, so that a refused token is dropped."""
@@ -468,8 +470,8 @@ class AsyncChannels:
         self.lane_of: Callable[[str, int], Lane] = lanes.of_request
         self._used: WeakKeyDictionary[asyncio.AbstractEventLoop, set[tuple[str, Lane]]] = WeakKeyDictionary()
         """The endpoints and lanes that this client has used in each loop."""
-        self._calls: dict[Call, Connection] = {}
-        self._streams: dict[Call, Connection] = {}
+        self._calls: dict[Http2Call, Connection] = {}
+        self._streams: dict[Http2Call, Connection] = {}
         self.on_new_loop: Callable[[], None] | None = None
         """Called in each event loop before this client's first call."""
 
@@ -482,7 +484,7 @@ class AsyncChannels:
     ) -> bytes:
         """Raises `CallError`."""
         until = time.monotonic() + seconds
-        call = Call(path, metadata)
+        call = Http2Call(path, metadata)
         attempt = self._attempt(endpoint, self.lane_of(path, len(request)))
         connection = attempt.result() if attempt.done() else None
         if not isinstance(connection, Connection):
@@ -499,7 +501,7 @@ class AsyncChannels:
     ) -> Stream:
         """Start a bidirectional streaming call. Raises `CallError`."""
         now = time.monotonic()
-        call = Call(path, metadata)
+        call = Http2Call(path, metadata)
         call.is_endless = seconds == math.inf
         attempt = self._attempt(endpoint, self.lane_of(path, 0))
         connection = await _await_attempt(attempt, endpoint, now + min(seconds, STREAM_CONNECT_SECONDS_MAX))

@@ -120,7 +120,7 @@ class AsyncGrantedLease(OwnedLease):
             self.lost.set()
 
 
-async def call_once(client: AsyncCaller, call: calls.Call[T]) -> T | None:
+async def call_once(client: AsyncCaller, call: calls.PreparedCall[T]) -> T | None:
     """Send a repeatable call. Returns None if it had to be resent, because the second response may only show
     the effect of the first request."""
     try:

@@ -36,9 +36,9 @@ async def run(client: AsyncCaller, protocol: Steps[T]) -> T:
         protocol.close()
 
 
-async def _perform(client: AsyncCaller, step: calls.Call[Any] | Pause | Wait | Keep) -> Any:
+async def _perform(client: AsyncCaller, step: calls.PreparedCall[Any] | Pause | Wait | Keep) -> Any:
     match step:
-        case calls.Call():
+        case calls.PreparedCall():
             return await client._call(step)
         case Pause():
             return await asyncio.sleep(step.seconds)

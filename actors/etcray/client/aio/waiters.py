@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from etcray.client.core.http2 import Call, no_listener
+from etcray.client.core.http2 import Http2Call, no_listener
 
 SCAN_PAUSE_SECONDS: Final = 0.005
 """The least time from one scan of the deadlines to the next that it schedules. Otherwise thousands of calls
@@ -23,14 +23,14 @@ that time out one after the other would cause a scan each."""
 class Waiters:
     """`time_out(call)` is called at a deadline, and must end the call."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, time_out: Callable[[Call], None]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, time_out: Callable[[Http2Call], None]) -> None:
         self._loop, self._time_out = loop, time_out
-        self._deadlines: dict[Call, float] = {}
+        self._deadlines: dict[Http2Call, float] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._due = math.inf
         """When the timer fires."""
 
-    def add(self, call: Call, until: float) -> asyncio.Future[None]:
+    def add(self, call: Http2Call, until: float) -> asyncio.Future[None]:
         """The future is done when the call has a new message or has ended. Call `remove` afterwards."""
         future: asyncio.Future[None] = self._loop.create_future()
         call.changed = partial(_wake, future)
@@ -40,7 +40,7 @@ class Waiters:
             self._set_timer(min(self._due, until))
         return future
 
-    def remove(self, call: Call) -> None:
+    def remove(self, call: Http2Call) -> None:
         call.changed = no_listener
         self._deadlines.pop(call, None)
 

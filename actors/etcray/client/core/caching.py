@@ -88,9 +88,9 @@ class Answer(NamedTuple):
     ranges: tuple[RangeResult, ...]
 
 
-def _read(parts: TxnParts) -> calls.Call[Answer]:
+def _read(parts: TxnParts) -> calls.PreparedCall[Answer]:
     call = calls.txn(parts.request())
-    return calls.Call(call.method, call.request, _txn_answer, writes=False)
+    return calls.PreparedCall(call.method, call.request, _txn_answer, writes=False)
 
 
 def _txn_answer(data: bytes) -> Answer:
@@ -99,9 +99,9 @@ def _txn_answer(data: bytes) -> Answer:
     return Answer(message.header.cluster_id, message.header.revision, ranges)
 
 
-def _page(start: bytes, end: bytes, limit: int, revision: int) -> calls.Call[Answer]:
+def _page(start: bytes, end: bytes, limit: int, revision: int) -> calls.PreparedCall[Answer]:
     call = calls.range(start, end, {"limit": limit, "revision": revision})
-    return calls.Call(call.method, call.request, _page_answer, writes=False)
+    return calls.PreparedCall(call.method, call.request, _page_answer, writes=False)
 
 
 def _page_answer(data: bytes) -> Answer:
@@ -153,7 +153,7 @@ class Mirror:
             pairs = tuple(map(self._pairs.__getitem__, keys[first:end]))
             return RangeResult(pairs, len(pairs), False, self.revision)
 
-    def load(self, send: Callable[[calls.Call[Answer]], Answer]) -> None:
+    def load(self, send: Callable[[calls.PreparedCall[Answer]], Answer]) -> None:
         """Read the prefix in pages, all at the revision of the first. Call this once, before other threads
         have the mirror."""
         start, limit = self._start, PAGE_KEYS_FIRST
@@ -190,7 +190,7 @@ class Mirror:
             self.revision = max(self.revision, batch.revision)
         self._check_size()
 
-    def probe(self) -> calls.Call[Answer]:
+    def probe(self) -> calls.PreparedCall[Answer]:
         """A linearizable read of the store's revision. The branch that never runs makes the server check the
         permission for the whole prefix: in etcd, a watch outlasts its permission."""
         one_key, all_keys = (
@@ -199,7 +199,7 @@ class Mirror:
         )
         return _read(TxnParts().then(one_key).otherwise(all_keys))
 
-    def comparison(self) -> calls.Call[Answer]:
+    def comparison(self) -> calls.PreparedCall[Answer]:
         """A call for `compared`. The mirror must not change between the two."""
         newer = Range(self._start, self._end, min_mod_revision=self.revision + 1, keys_only=True, limit=1)
         return _read(TxnParts().then(Range(self._start, self._end, count_only=True), newer))
@@ -250,7 +250,7 @@ def is_final(error: EtcrayError) -> bool:
     return isinstance(error, AccessDeniedError | CacheTooLargeError | InvalidRequestError)
 
 
-def written_ranges(call: calls.Call[Any]) -> list[tuple[bytes, bytes]]:
+def written_ranges(call: calls.PreparedCall[Any]) -> list[tuple[bytes, bytes]]:
     """The key and range end of everything that the call may change."""
     match call.method.rpartition("/")[2]:
         case "Put":

@@ -30,7 +30,7 @@ Answer = TypeVar("Answer", bound=Message)
 
 
 @dataclass(frozen=True, slots=True)
-class Call(Generic[Result]):
+class PreparedCall(Generic[Result]):
     method: str
     """The gRPC path."""
     request: bytes
@@ -48,9 +48,9 @@ def _call(
     read: Callable[[Answer], Result],
     *,
     writes: bool,
-) -> Call[Result]:
+) -> PreparedCall[Result]:
     """`read` converts the response message to the result."""
-    return Call(
+    return PreparedCall(
         f"/etcdserverpb.{method}",
         request.SerializeToString(),
         lambda data: read(parse_response(answer_type, data)),
@@ -58,19 +58,19 @@ def _call(
     )
 
 
-def mapped(call: Call[Given], convert: Callable[[Given], Result]) -> Call[Result]:
-    return Call(call.method, call.request, lambda data: convert(call.read_answer(data)), call.writes)
+def mapped(call: PreparedCall[Given], convert: Callable[[Given], Result]) -> PreparedCall[Result]:
+    return PreparedCall(call.method, call.request, lambda data: convert(call.read_answer(data)), call.writes)
 
 
-def put(key: Data, value: Data, options: PutOptions) -> Call[results.PutResult]:
+def put(key: Data, value: Data, options: PutOptions) -> PreparedCall[results.PutResult]:
     request = put_request(key, value, options)
     return _call("KV/Put", request, rpc_pb2.PutResponse, results.put_result, writes=True)
 
 
-def get(key: Data, revision: int, serializable: bool) -> Call[results.KeyValue | None]:
+def get(key: Data, revision: int, serializable: bool) -> PreparedCall[results.KeyValue | None]:
     """The most frequent read. It needs neither the options of a range nor its result."""
     request = rpc_pb2.RangeRequest(key=to_bytes(key), revision=revision, serializable=serializable)
-    return Call("/etcdserverpb.KV/Range", request.SerializeToString(), _only_pair, False)
+    return PreparedCall("/etcdserverpb.KV/Range", request.SerializeToString(), _only_pair, False)
 
 
 def _only_pair(answer: bytes) -> results.KeyValue | None:
@@ -78,17 +78,17 @@ def _only_pair(answer: bytes) -> results.KeyValue | None:
     return results.key_value(pairs[0]) if pairs else None
 
 
-def range(key: Data, range_end: Data | None, options: RangeOptions) -> Call[results.RangeResult]:
+def range(key: Data, range_end: Data | None, options: RangeOptions) -> PreparedCall[results.RangeResult]:
     request = range_request(key, range_end, options)
     return _call("KV/Range", request, rpc_pb2.RangeResponse, results.range_result, writes=False)
 
 
-def delete(key: Data, range_end: Data | None, options: DeleteOptions) -> Call[results.DeleteResult]:
+def delete(key: Data, range_end: Data | None, options: DeleteOptions) -> PreparedCall[results.DeleteResult]:
     request = delete_request(key, range_end, options)
     return _call("KV/DeleteRange", request, rpc_pb2.DeleteRangeResponse, results.delete_result, writes=True)
 
 
-def txn(request: rpc_pb2.TxnRequest) -> Call[results.TxnResult]:
+def txn(request: rpc_pb2.TxnRequest) -> PreparedCall[results.TxnResult]:
     writes = not _only_reads(request)
     return _call("KV/Txn", request, rpc_pb2.TxnResponse, results.txn_result, writes=writes)
 
@@ -108,9 +108,9 @@ ADMIT_METHOD: Final = "/etcraypb.Limiter/Admit"
 """Only etcray has these calls."""
 
 
-def add(method: str, request: counter_pb2.AddRequest) -> Call[bytes]:
+def add(method: str, request: counter_pb2.AddRequest) -> PreparedCall[bytes]:
     """Returns the receipt."""
-    return Call(
+    return PreparedCall(
         method,
         request.SerializeToString(),
         lambda answer: counter_pb2.AddResponse.FromString(answer).receipt,
@@ -118,17 +118,17 @@ def add(method: str, request: counter_pb2.AddRequest) -> Call[bytes]:
     )
 
 
-def admit(request: limiter_pb2.AdmitRequest) -> Call[tuple[bytes, int]]:
+def admit(request: limiter_pb2.AdmitRequest) -> PreparedCall[tuple[bytes, int]]:
     """Returns the window before the decision, and the store's time."""
 
     def read(data: bytes) -> tuple[bytes, int]:
         answer = limiter_pb2.AdmitResponse.FromString(data)
         return answer.window, answer.time_ms
 
-    return Call(ADMIT_METHOD, request.SerializeToString(), read, writes=True)
+    return PreparedCall(ADMIT_METHOD, request.SerializeToString(), read, writes=True)
 
 
-def compact(revision: int, physical: bool) -> Call[results.CompactResult]:
+def compact(revision: int, physical: bool) -> PreparedCall[results.CompactResult]:
     return _call(
         "KV/Compact",
         rpc_pb2.CompactionRequest(revision=revision, physical=physical),
@@ -138,7 +138,7 @@ def compact(revision: int, physical: bool) -> Call[results.CompactResult]:
     )
 
 
-def grant_lease(ttl: int, lease_id: int) -> Call[results.LeaseResult]:
+def grant_lease(ttl: int, lease_id: int) -> PreparedCall[results.LeaseResult]:
     """Safe to retry if the server chooses the ID: a duplicate lease is unused, and expires."""
     return _call(
         "Lease/LeaseGrant",
@@ -149,7 +149,7 @@ def grant_lease(ttl: int, lease_id: int) -> Call[results.LeaseResult]:
     )
 
 
-def revoke_lease(lease_id: int) -> Call[int]:
+def revoke_lease(lease_id: int) -> PreparedCall[int]:
     """Returns the store's revision. It is resent if there is no response, so "not found" may mean that the
     first attempt revoked the lease."""
     return _call(
@@ -168,10 +168,10 @@ def _lease_result(answer: rpc_pb2.LeaseGrantResponse | rpc_pb2.LeaseKeepAliveRes
 KEEP_ALIVE_METHOD: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 
 
-def keep_alive(lease_id: int) -> Call[results.LeaseResult]:
+def keep_alive(lease_id: int) -> PreparedCall[results.LeaseResult]:
     """The TTL is 0 if there is no such lease. The RPC is a stream, but with one message in each
     direction it is the same on the wire as a unary call."""
-    return Call(KEEP_ALIVE_METHOD, keep_alive_message(lease_id), keep_alive_answer, writes=False)
+    return PreparedCall(KEEP_ALIVE_METHOD, keep_alive_message(lease_id), keep_alive_answer, writes=False)
 
 
 def keep_alive_message(lease_id: int) -> bytes:
@@ -182,7 +182,7 @@ def keep_alive_answer(answer: bytes) -> results.LeaseResult:
     return _lease_result(rpc_pb2.LeaseKeepAliveResponse.FromString(answer))
 
 
-def time_to_live(lease_id: int, keys: bool) -> Call[results.TimeToLiveResult]:
+def time_to_live(lease_id: int, keys: bool) -> PreparedCall[results.TimeToLiveResult]:
     return _call(
         "Lease/LeaseTimeToLive",
         rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys),
@@ -192,7 +192,7 @@ def time_to_live(lease_id: int, keys: bool) -> Call[results.TimeToLiveResult]:
     )
 
 
-def leases() -> Call[tuple[int, ...]]:
+def leases() -> PreparedCall[tuple[int, ...]]:
     return _call(
         "Lease/LeaseLeases",
         rpc_pb2.LeaseLeasesRequest(),
@@ -202,12 +202,12 @@ def leases() -> Call[tuple[int, ...]]:
     )
 
 
-def members() -> Call[tuple[results.Member, ...]]:
+def members() -> PreparedCall[tuple[results.Member, ...]]:
     request = rpc_pb2.MemberListRequest(linearizable=True)
     return _call("Cluster/MemberList", request, rpc_pb2.MemberListResponse, results.members, writes=False)
 
 
-def status() -> Call[results.StatusResult]:
+def status() -> PreparedCall[results.StatusResult]:
     request = rpc_pb2.StatusRequest()
     return _call("Maintenance/Status", request, rpc_pb2.StatusResponse, results.status_result, writes=False)
 

@@ -96,7 +96,7 @@ def get(context: Context, key: bytes) -> Steps[KeyValue | None]:
     return None if (yield from is_overdue(context, pair)) else pair
 
 
-def request_with_ttls(call: calls.Call[Any]) -> rpc_pb2.TxnRequest | None:
+def request_with_ttls(call: calls.PreparedCall[Any]) -> rpc_pb2.TxnRequest | None:
     """The call's transaction, if it puts a key with a TTL."""
     if call.method != _TXN or not call.writes:
         return None
@@ -109,7 +109,7 @@ def request_with_ttls(call: calls.Call[Any]) -> rpc_pb2.TxnRequest | None:
 
 @dataclass(slots=True)
 class Grant:
-    call: calls.Call[Any]
+    call: calls.PreparedCall[Any]
     is_taken: bool = False
     """Whoever sends the call sets this if the lease exists already."""
 

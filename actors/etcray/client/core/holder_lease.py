@@ -80,7 +80,7 @@ class HolderLease:
             yield replace(calls.revoke_lease(lease.id), seconds_max=lease.ttl * REVOKE_SHARE)
             unrevoked.discard(lease.id)
 
-    def send(self, call: calls.Call[T]) -> Steps[T]:
+    def send(self, call: calls.PreparedCall[T]) -> Steps[T]:
         """Send a write that does no harm if it is applied twice while this holder has the lease."""
         write, deadline = replace(call, writes=True), self._context.deadline(self._context.timeout)
         try:

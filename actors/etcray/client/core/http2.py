@@ -67,7 +67,7 @@ def no_listener() -> None:
     pass
 
 
-class Call:
+class Http2Call:
     """One call, with its unsent requests and its received responses."""
 
     def __init__(self, path: str, metadata: Metadata = (), plain_method: str = "") -> None:
@@ -114,7 +114,7 @@ class Call:
             raise CallError(*failure.args)
 
 
-def forget_ended(calls: dict[Call, Any]) -> None:
+def forget_ended(calls: dict[Http2Call, Any]) -> None:
     """Remove the calls that are over. Other threads may use `calls` meanwhile. A weak dictionary would not
     do, because a compiled class has no weak references."""
     for call in calls.copy():
@@ -132,11 +132,11 @@ class Http2:
         self._authority, self._scheme = authority, scheme
         self._rest = b""
         """An incomplete frame."""
-        self._calls: dict[int, Call] = {}
+        self._calls: dict[int, Http2Call] = {}
         self._calls_max = frames.STREAM_MAX
-        self._waiting: deque[Call] = deque()
+        self._waiting: deque[Http2Call] = deque()
         """Calls that wait for a free stream."""
-        self._stalled: dict[int, Call] = {}
+        self._stalled: dict[int, Http2Call] = {}
         """Calls that wait for a send window."""
         self._next_number = 1
         self._is_leaving = False
@@ -199,7 +199,7 @@ class Http2:
 
     # --- calls ------------------------------------------------------------------------------------
 
-    def begin(self, call: Call, now: float) -> None:
+    def begin(self, call: Http2Call, now: float) -> None:
         """Start a call. If no stream is free, its requests are buffered until one is."""
         assert self.is_usable, "no call can begin here"
         if not self._calls and not self._is_awaited:
@@ -213,7 +213,7 @@ class Http2:
         if may_be_full and sum(other.is_endless for other in self._calls.values()) > half:
             self._leave(frames.STREAM_MAX, "the connection has too many streams")
 
-    def send(self, call: Call, message: bytes, *, is_last: bool) -> None:
+    def send(self, call: Http2Call, message: bytes, *, is_last: bool) -> None:
         assert not call.is_half_closed, f"a request of {call.path} behind the last one"
         call.is_half_closed = is_last
         if not call.is_over:
@@ -222,7 +222,7 @@ class Http2:
             if call.number:
                 self._send_unsent(call)
 
-    def take(self, call: Call) -> bytes:
+    def take(self, call: Http2Call) -> bytes:
         """Remove the call's next message, which must exist."""
         message = call.messages.popleft()
         call.kept_bytes -= len(message)
@@ -230,13 +230,15 @@ class Http2:
             self._return_credit(call)
         return message
 
-    def cancel(self, call: Call, code: Code = Code.CANCELED, reason: str = "the call was cancelled") -> None:
+    def cancel(
+        self, call: Http2Call, code: Code = Code.CANCELED, reason: str = "the call was cancelled"
+    ) -> None:
         """Cancel a call whose caller no longer waits."""
         if self._is_awaited and not call.is_over:
             self._was_given_up = True
         self._reset(call, CallError(code, reason, call.reach))
 
-    def abandon(self, call: Call) -> None:
+    def abandon(self, call: Http2Call) -> None:
         """Fail a call whose client was closed."""
         self._reset(call, CallError(Code.UNAVAILABLE, "the client was closed", call.reach))
 
@@ -278,7 +280,7 @@ class Http2:
                 if self._next_number >= frames.STREAM_MAX:
                     self._leave(call.number, "the connection has run out of stream IDs")
 
-    def _head(self, call: Call) -> bytes:
+    def _head(self, call: Http2Call) -> bytes:
         block = self._heads.get((call.path, call.metadata))
         if block is None:
             fields = [(":method", call.plain_method or "POST"), (":scheme", self._scheme)]
@@ -292,7 +294,7 @@ class Http2:
                 self._heads.clear()
         return block
 
-    def _send_unsent(self, call: Call) -> None:
+    def _send_unsent(self, call: Http2Call) -> None:
         """Send as much of the call's requests as the windows allow."""
         unsent = call.unsent
         while unsent:
@@ -309,12 +311,12 @@ class Http2:
             flags = frames.END_STREAM if call.is_half_closed and not unsent else 0
             self.out += frames.frame(frames.DATA, flags, call.number, piece)
 
-    def _reset(self, call: Call, failure: CallError) -> None:
+    def _reset(self, call: Http2Call, failure: CallError) -> None:
         if call.number in self._calls:
             self._write_number(frames.RST_STREAM, call.number, frames.CANCEL)
         self._end(call, failure)
 
-    def _end(self, call: Call, failure: CallError | None) -> None:
+    def _end(self, call: Http2Call, failure: CallError | None) -> None:
         if not call.is_over:
             self._calls.pop(call.number, None)
             self._stalled.pop(call.number, None)
@@ -391,7 +393,7 @@ class Http2:
         else:
             self._return_credit(call)
 
-    def _return_credit(self, call: Call) -> None:
+    def _return_credit(self, call: Http2Call) -> None:
         """Send a WINDOW_UPDATE if one is due. Messages that were not taken yet do not count."""
         done_bytes = call.received_bytes - call.kept_bytes
         if done_bytes >= STREAM_WINDOW_BYTES // 2:

@@ -17,7 +17,7 @@ listeners: tuple[tuple[bytes, Callable[[int | None], None]], ...] = ()
 `client.cache` replaces the tuple as a whole."""
 
 
-def note(call: calls.Call[Any]) -> None:
+def note(call: calls.PreparedCall[Any]) -> None:
     """Call this when a call has ended, also if it failed: a write without an answer may have been applied."""
     if listeners and (ranges := caching.written_ranges(call)):
         for prefix, notify in listeners:

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
 from etcray.client.core import forks, sockets
-from etcray.client.core.http2 import Call, Http2
+from etcray.client.core.http2 import Http2, Http2Call
 from etcray.client.core.tls import Tls, server_name
 from etcray.protocol.http2_frames import Fault
 from etcray.support.terminal import harmless
@@ -108,7 +108,7 @@ class Exchange:
     def _by_http2(self, request: Request) -> Response:
         connection = Http2(self.authority, time.monotonic(), sockets.scheme(self._endpoint))
         headers = [(name.lower(), value) for name, value in request.headers.items()]
-        call = Call(request.path, (*headers, ("content-length", str(len(request.body)))), request.method)
+        call = Http2Call(request.path, (*headers, ("content-length", str(len(request.body)))), request.method)
         most = request.response_bytes_max
         with self._connected("h2") as opened:
             while not call.is_over and (most is None or len(call.incoming) < most):

@@ -115,7 +115,7 @@ def acquire(
     return (yield from _await_turn(context, (yield _enter(name, source, holder)), source, deadline))
 
 
-def leave(name: Data, lease_id: int) -> calls.Call[bool]:
+def leave(name: Data, lease_id: int) -> calls.PreparedCall[bool]:
     """Release the lock, or leave its queue, and return whether the key existed. No other client uses this
     key, so the call may be repeated."""
     call = replace(calls.delete(_place_key(name, lease_id), None, DeleteOptions()), writes=False)
@@ -142,7 +142,7 @@ def proclaim(place: Place, value: Data) -> Steps[int]:
     return answer.revision
 
 
-def resign(place: Place) -> calls.Call[TxnResult]:
+def resign(place: Place) -> calls.PreparedCall[TxnResult]:
     """Give up the leadership. It is no error if the key is already gone."""
     return _transaction(place.is_taken, [Delete(place.key)], [])
 
@@ -227,13 +227,13 @@ def _contenders(prefix: bytes, peeked: RangeResult, revision: int) -> Steps[list
 
 def _transaction(
     condition: Condition, then: Iterable[Operation], otherwise: Iterable[Operation]
-) -> calls.Call[TxnResult]:
+) -> calls.PreparedCall[TxnResult]:
     """An idempotent transaction, which may therefore be resent."""
     parts = TxnParts().compare(condition).then(*then).otherwise(*otherwise)
     return replace(calls.txn(parts.request()), writes=False)
 
 
-def _enter(name: Data, lease: OwnedLease, value: bytes) -> calls.Call[_Entered]:
+def _enter(name: Data, lease: OwnedLease, value: bytes) -> calls.PreparedCall[_Entered]:
     """Put our key, or find the one that we put before."""
     prefix, key = _prefix(name), _place_key(name, lease.id)
     oldest = Range(prefix, prefix=True, sort="create", descending=False, limit=1)

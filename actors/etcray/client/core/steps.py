@@ -1,7 +1,7 @@
 # etcray: pure
 """The building blocks of all protocols: steps, retries, and transactions that are applied exactly once.
 
-A protocol is a generator. It yields a `Call`, `Pause`, `Wait` or `Keep` and is sent the result.
+A protocol is a generator. It yields a `PreparedCall`, `Pause`, `Wait` or `Keep` and is sent the result.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ class Keep:
     """Set it only if no guarantee depends on the lease's local deadline; see `standby`."""
 
 
-Steps = Generator[calls.Call[Any] | Pause | Wait | Keep, Any, T]
+Steps = Generator[calls.PreparedCall[Any] | Pause | Wait | Keep, Any, T]
 
 
 class SpareLease(NamedTuple):
@@ -272,7 +272,7 @@ def as_txn(result: OperationResult) -> TxnResult:
 
 def attempts(
     context: Context,
-    call_for: Callable[[bool], calls.Call[T]],
+    call_for: Callable[[bool], calls.PreparedCall[T]],
     is_final: Callable[[EtcrayError], bool] = lambda _: False,
 ) -> Steps[tuple[T, bool]]:
     """Send with retries. Returns the response, and whether an earlier copy of the request may have been
@@ -302,12 +302,12 @@ def _is_temporary(error: EtcrayError) -> bool:
     return isinstance(error, UnavailableError) and error.is_passing
 
 
-def send(context: Context, call: calls.Call[T]) -> Steps[T]:
+def send(context: Context, call: calls.PreparedCall[T]) -> Steps[T]:
     """Send, with retries, a request that does no harm if it is applied twice, or late."""
     return (yield from attempts(context, lambda _: call))[0]
 
 
-def repeatable(call: calls.Call[T]) -> calls.Call[T]:
+def repeatable(call: calls.PreparedCall[T]) -> calls.PreparedCall[T]:
     """Mark a write as safe to resend: its errors mean the same after an unanswered attempt."""
     return replace(call, writes=False)
 
@@ -552,7 +552,7 @@ def _commit_once(
 ) -> Steps[Applied]:
     key, number, lease = receipt
 
-    def call_for(is_resent: bool) -> calls.Call[TxnResult]:
+    def call_for(is_resent: bool) -> calls.PreparedCall[TxnResult]:
         parts = when(*conditions).then(*then, Put(key, number + b"+", lease=lease)).otherwise(*otherwise)
         if is_resent:  # the first copy must not succeed after this one has reported a failure
             parts.otherwise(Put(key, number + b"-", lease=lease))

@@ -99,7 +99,7 @@ class Caller:
         identity.share(sharing.shared((LoginState, key), LoginState))
         return Login(pool, identity)
 
-    def _call(self, call: calls.Call[Result]) -> Result:
+    def _call(self, call: calls.PreparedCall[Result]) -> Result:
         """A store without deadlines gets leases in place of the TTLs in a transaction; see `expiry`."""
         context = self._objects
         if context.lacks(expiry.FEATURE):
@@ -114,7 +114,7 @@ class Caller:
         context.note_lack(expiry.FEATURE)
         return result
 
-    def _with_leases(self, call: calls.Call[Result]) -> calls.Call[Result] | None:
+    def _with_leases(self, call: calls.PreparedCall[Result]) -> calls.PreparedCall[Result] | None:
         request = expiry.request_with_ttls(call)
         if request is None:
             return None
@@ -125,7 +125,7 @@ class Caller:
                 grant.is_taken = True
         return replace(call, request=request.SerializeToString())
 
-    def _send(self, call: calls.Call[Result]) -> Result:
+    def _send(self, call: calls.PreparedCall[Result]) -> Result:
         method, request = call.method, call.request
         try:
             answer = self._repeat(

@@ -121,7 +121,7 @@ class GrantedLease(OwnedLease):
             self.lost.set()
 
 
-def call_once(client: Caller, call: calls.Call[T]) -> T | None:
+def call_once(client: Caller, call: calls.PreparedCall[T]) -> T | None:
     """Send a repeatable call. Returns None if it had to be resent, because the second response may only show
     the effect of the first request."""
     try:

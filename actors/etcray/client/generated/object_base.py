@@ -36,9 +36,9 @@ def run(client: Caller, protocol: Steps[T]) -> T:
         protocol.close()
 
 
-def _perform(client: Caller, step: calls.Call[Any] | Pause | Wait | Keep) -> Any:
+def _perform(client: Caller, step: calls.PreparedCall[Any] | Pause | Wait | Keep) -> Any:
     match step:
-        case calls.Call():
+        case calls.PreparedCall():
             return client._call(step)
         case Pause():
             return time.sleep(step.seconds)

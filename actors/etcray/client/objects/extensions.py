@@ -17,7 +17,7 @@ _BELOW_ITS_VERSION: Final = (store.NOT_CAPABLE.message, store.MALFORMED_REQUEST.
 """The second is the answer if the cluster version rises while the gateway resends a refused command."""
 
 
-def attempt(context: Context, call: calls.Call[T]) -> Steps[tuple[T | None, bool]]:
+def attempt(context: Context, call: calls.PreparedCall[T]) -> Steps[tuple[T | None, bool]]:
     """As `steps.attempts`, with None for the response of a store that lacks the call."""
     try:
         return (yield from steps.attempts(context, lambda _: call, is_final=_is_lacking))

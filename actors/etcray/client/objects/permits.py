@@ -163,7 +163,7 @@ class _Applicant:
 
     def _trial(
         self, conditions: list[Condition], count: int, also: list[Operation], otherwise: Sequence[Operation]
-    ) -> calls.Call[TxnResult]:
+    ) -> calls.PreparedCall[TxnResult]:
         value, lease = b"%d" % self._permits, self._own.lease
         sample = self._context.random.sample(
             range(self._permits), min(self._permits, len(self._used) + count)

@@ -202,7 +202,9 @@ class Consumer:
                 if not candidates:
                     self.rewind()
                     continue
-            if not demand.limit():  # a registration after the caller's `close` would stay
+            # The caller may have given up meanwhile and closed the queue. `close` removes only the
+            # registrations that exist when it runs, so this consumer must not register again.
+            if not demand.limit():
                 break
             holder = yield from self._registered_holder(context, demand)
             if not (limit := demand.limit()):

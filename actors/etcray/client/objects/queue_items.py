@@ -9,8 +9,8 @@
     consumers/LEASE          on the consumer's lease
     owners/LEASE             the same without a lease: it outlives a dead consumer until its items are back
     seen/1/DIGEST            an item that `put_new` has added; 1 is the format of the digest
-    tasks/1/ID               the `Record` of an item
-    tasks/1/+NAME            one `Record` for items without id and result that were put and finished together
+    tasks/1/ID               the `ItemRecord` of an item
+    tasks/1/+NAME            one record for items without id and result that were put and finished together
     throttle/                the limiter of workers with a rate
 
 A name is `[0LEVEL-]TIME-RANDOM[~ID]`. LEVEL is 9 minus the priority, and TIME the producer's, in ns. An item
@@ -130,7 +130,7 @@ class Item(msgspec.Struct, frozen=True, omit_defaults=True):
         return codecs.decode(self.pickle or bytes(self.value), codec, key)
 
 
-class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+class ItemRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     """What is known about an id. The put of an item with an id writes one, and so do the postponement and
     the end of any item. Until it has a `state`, the item's key tells its status."""
 
@@ -157,10 +157,10 @@ _sorted_json: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":")).en
 _decode_item: Final = msgspec.json.Decoder(Item).decode
 
 
-_decode_record: Final = msgspec.json.Decoder(Record).decode
+_decode_record: Final = msgspec.json.Decoder(ItemRecord).decode
 
 
-def record_in(pair: KeyValue) -> Record:
+def record_in(pair: KeyValue) -> ItemRecord:
     try:
         return _decode_record(pair.value)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -360,7 +360,7 @@ class Layout:
     def record_key(self, name: bytes) -> bytes:
         return self.records + (name.partition(b"~")[2] if has_id(name) else name)
 
-    def put_record(self, name: bytes, record: Record, ttl_ms: int = 0) -> Put:
+    def put_record(self, name: bytes, record: ItemRecord, ttl_ms: int = 0) -> Put:
         lease = deadlines.of_ttl(ttl_ms) if ttl_ms else 0
         key = self.shared_records + name if record.shared_by else self.record_key(name)
         first = {"state": record.state} if record.state == "cancelled" else None
@@ -378,10 +378,11 @@ class Layout:
 
     def unfinished(self, name: bytes) -> list[Put]:
         """The record of an item that begins its attempts, if it has an id."""
-        return [self.put_record(name, Record(name.decode()))] if has_id(name) else []
+        return [self.put_record(name, ItemRecord(name.decode()))] if has_id(name) else []
 
     def after_success(self, name: bytes, item: Item, result: Item | None) -> list[Put]:
-        """What takes the place of an active item's key. So do the results of the other `after_` methods."""
+        """Each `after_` method returns the puts for an item whose attempt has ended. The caller commits them
+        in the transaction that deletes the item's active key."""
         return [self._done(name, item, result, "")]
 
     def after_successes(self, items: Iterable[tuple[bytes, Item]]) -> list[Put]:
@@ -408,7 +409,7 @@ class Layout:
         if result is None and not has_id(name):
             ttl_ms = min(ttl_ms or BRIEF_TTL_MS, BRIEF_TTL_MS)
         text = name.decode(errors="replace")
-        record = Record(text, "done", item.attempts, item.error, result, shared_by=shared_by)
+        record = ItemRecord(text, "done", item.attempts, item.error, result, shared_by=shared_by)
         return self.put_record(name, record, ttl_ms)
 
     def after_failure(
@@ -425,7 +426,7 @@ class Layout:
         dead = Put(self.dead + name, value)
         if not has_id(name):
             return [dead]
-        return [dead, self.put_record(name, Record(name.decode(), "failed", item.attempts))]
+        return [dead, self.put_record(name, ItemRecord(name.decode(), "failed", item.attempts))]
 
     def after_release(self, name: bytes, item: Item, due_ns: int | None = None) -> list[Put]:
         """The attempt does not count."""
@@ -437,7 +438,7 @@ class Layout:
         if due_ns is None:
             return self.put_ready(name, item)
         ttl_ms = 0 if has_id(name) else max(0, due_ns // 1_000_000 - int(since * 1_000)) + BRIEF_TTL_MS
-        record = Record(name.decode(errors="replace"), due_ns=due_ns)
+        record = ItemRecord(name.decode(errors="replace"), due_ns=due_ns)
         return [Put(self.waiting_key(name, due_ns), encode_item(item)), self.put_record(name, record, ttl_ms)]
 
 

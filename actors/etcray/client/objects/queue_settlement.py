@@ -70,7 +70,7 @@ def unstorable(error: BaseException) -> PermanentError:
 
 
 def after_crash(layout: Layout, name: bytes, item: Item, crash: Crashed) -> list[Put]:
-    """There is no pause, because the start of another process is one."""
+    """The retry has no delay, because starting another process already takes time."""
     if item.policy.is_shared:
         return layout.after_release(
             name, replace(item, is_suspect=True, interruptions=item.interruptions + 1)
@@ -79,7 +79,8 @@ def after_crash(layout: Layout, name: bytes, item: Item, crash: Crashed) -> list
 
 
 def settlement(layout: Layout, name: bytes, item: Item, end: Ending, now_ns: int, draw: float) -> list[Put]:
-    """What takes the place of an active item's key. `draw` is a random number from 0 to 1."""
+    """The puts for an item whose attempt has ended, to be committed with the deletion of its active key.
+    `draw` is a random number from 0 to 1, for the jitter of a retry's delay."""
     if isinstance(end, Done):
         return layout.after_success(name, item, end.result)
     if isinstance(end, Crashed):

@@ -36,9 +36,9 @@ from etcray.client.objects.queue_items import (
     SECOND_NS,
     SHARING_SPAN_NS,
     Item,
+    ItemRecord,
     Layout,
     Policy,
-    Record,
     count_in,
     due_ns_of,
     encode_item,
@@ -257,7 +257,7 @@ def _end_record(context: Context, layout: Layout, found: Found, stored: KeyValue
     if not has_id(found.name):  # the record has told a due time, and no more
         return found._replace(stored=None)
     # Its consumer does not know records. Without an end, this one would never expire.
-    done = layout.put_record(found.name, Record(found.name.decode(), "done"), Policy().result_ttl_ms)
+    done = layout.put_record(found.name, ItemRecord(found.name.decode(), "done"), Policy().result_ttl_ms)
     with suppress(AccessDeniedError, ExhaustedError):
         yield from steps.commit(context, when(ModRevision(stored.key) == stored.mod_revision).then(done))
     return found._replace(state="done")
@@ -330,7 +330,7 @@ def cancel(context: Context, layout: Layout, item_id: str, policy: Policy) -> St
         if item is None or count_in(pair.key) == 1:
             item = item or Item()
             record = layout.put_record(
-                name, Record(name.decode(), "cancelled", item.attempts, item.error), policy.result_ttl_ms
+                name, ItemRecord(name.decode(), "cancelled", item.attempts, item.error), policy.result_ttl_ms
             )
             answer, is_resent = yield from steps.commit(context, TxnParts().then(replacing(pair, record)))
             unanswered = name if is_resent else unanswered

@@ -14,7 +14,7 @@ from typing import TypeVar
 from weakref import WeakSet
 
 from etcray.client.core import forks, lanes, sharing
-from etcray.client.core.http2 import Call, Metadata, forget_ended
+from etcray.client.core.http2 import Http2Call, Metadata, forget_ended
 from etcray.client.core.lanes import Lane
 from etcray.client.core.sockets import (
     NO_GREETING,
@@ -37,7 +37,7 @@ T = TypeVar("T")
 class Stream:
     """A bidirectional streaming call. Iterating over it yields the server's messages."""
 
-    def __init__(self, connection: Connection, call: Call, until: float) -> None:
+    def __init__(self, connection: Connection, call: Http2Call, until: float) -> None:
         self._connection, self._call, self._until = connection, call, until
         self.failed: Callable[[CallError], object] = _ignore
         """The reader calls this with the error that ended the stream, so that a refused token is dropped."""
@@ -209,8 +209,8 @@ class Channels:
     def __init__(self, pool: Pool) -> None:
         self.pool = pool
         self._used: set[tuple[str, Lane]] = set()
-        self._calls: dict[Call, Connection] = {}
-        self._streams: dict[Call, Connection] = {}
+        self._calls: dict[Http2Call, Connection] = {}
+        self._streams: dict[Http2Call, Connection] = {}
 
     @property
     def login(self) -> object:
@@ -226,7 +226,7 @@ class Channels:
     ) -> bytes:
         """Raises `CallError`."""
         until = time.monotonic() + seconds
-        call = Call(path, metadata)
+        call = Http2Call(path, metadata)
 
         def exchange(connection: Connection) -> bytes:
             connection.begin(call, request)
@@ -237,7 +237,7 @@ class Channels:
     def stream(self, endpoint: str, path: str, metadata: Metadata = (), seconds: float = math.inf) -> Stream:
         """Start a bidirectional streaming call. Raises `CallError`."""
         now = time.monotonic()
-        call = Call(path, metadata)
+        call = Http2Call(path, metadata)
         call.is_endless = seconds == math.inf
 
         def begin(connection: Connection) -> Stream:
@@ -264,7 +264,7 @@ class Channels:
         self.pool.leave(self)
 
     def _on_connection(
-        self, endpoint: str, call: Call, size: int, until: float, use: Callable[[Connection], T]
+        self, endpoint: str, call: Http2Call, size: int, until: float, use: Callable[[Connection], T]
     ) -> T:
         lane = lanes.of_blocking_call(call.path, size)
 

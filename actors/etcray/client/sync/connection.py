@@ -22,7 +22,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from etcray.client.core import lanes
-from etcray.client.core.http2 import Call, Http2, no_listener
+from etcray.client.core.http2 import Http2, Http2Call, no_listener
 from etcray.client.core.sockets import (
     NO_GREETING,
     PENDING_READS_MAX,
@@ -71,11 +71,11 @@ class Connection:
         self._is_changing = False
         """If this is true while the lock is free, an exception has left a change unfinished."""
         self._posted: deque[Callable[[], None]] = deque()
-        self._poller: Call | None = None
+        self._poller: Http2Call | None = None
         """The call whose thread is polling the socket."""
         self._awaits_room = False
         """Whether that thread also polls for room to write."""
-        self._waiters: dict[Call, Wakeup] = {}
+        self._waiters: dict[Http2Call, Wakeup] = {}
         """The other waiting threads, by their call."""
 
     def __del__(self) -> None:
@@ -85,7 +85,7 @@ class Connection:
 
     def await_preface(self, until: float) -> None:
         """Wait for the server's preface. Raises `CallError`."""
-        self._wait(Call(""), until, lambda: self._http2.has_preface)
+        self._wait(Http2Call(""), until, lambda: self._http2.has_preface)
         if not self._http2.has_preface:
             self._locked(partial(self._lose, NO_GREETING))
         if self._loss:
@@ -110,7 +110,7 @@ class Connection:
         self._locked(check)
         return self._http2.is_usable
 
-    def begin(self, call: Call, request: bytes | None = None) -> None:
+    def begin(self, call: Http2Call, request: bytes | None = None) -> None:
         """Start a call. Pass `request` for a unary one. Raises `CallError`."""
 
         def begin() -> bool:
@@ -124,7 +124,7 @@ class Connection:
         if not self._locked(begin):
             raise CallError(Code.UNAVAILABLE, self._loss or "the server is shutting down", Reach.NOT_RECEIVED)
 
-    def answer(self, call: Call, until: float) -> bytes:
+    def answer(self, call: Http2Call, until: float) -> bytes:
         """Wait for the response of a unary call. Raises `CallError`."""
         self._wait(call, until, lambda: call.is_over)
         call.check()
@@ -132,7 +132,7 @@ class Connection:
             raise CallError(Code.INTERNAL, "the response has no message", Reach.UNKNOWN)
         return call.messages.popleft()
 
-    def next_message(self, call: Call, until: float) -> bytes | None:
+    def next_message(self, call: Http2Call, until: float) -> bytes | None:
         """Wait for the next response message; None at the end of the stream. Raises `CallError`."""
         if not call.messages:
             self._wait(call, until, lambda: bool(call.messages))
@@ -141,20 +141,20 @@ class Connection:
         call.check()
         return None
 
-    def send(self, call: Call, request: bytes, *, is_last: bool) -> None:
+    def send(self, call: Http2Call, request: bytes, *, is_last: bool) -> None:
         """The request is sent at the latest when a thread waits for the call."""
         if not call.is_over:
             self._post(partial(self._http2.send, call, request, is_last=is_last))
 
-    def cancel(self, call: Call) -> None:
+    def cancel(self, call: Http2Call) -> None:
         if not call.is_over:
             self._post(partial(self._http2.cancel, call))
 
-    def abandon(self, call: Call) -> None:
+    def abandon(self, call: Http2Call) -> None:
         if not call.is_over:
             self._post(partial(self._http2.abandon, call))
 
-    def give_up(self, call: Call) -> None:
+    def give_up(self, call: Http2Call) -> None:
         """Cancel a call whose thread was interrupted, and let another thread poll."""
         self._post(partial(self._forget, call))
         self.retire()
@@ -175,7 +175,7 @@ class Connection:
             with suppress(BlockingIOError):  # its buffer is full, so it will wake anyway
                 waker.sender.send(b"\0")
 
-    def _wait(self, call: Call, until: float, is_enough: Callable[[], bool]) -> None:
+    def _wait(self, call: Http2Call, until: float, is_enough: Callable[[], bool]) -> None:
         """Wait until `is_enough()`, or until the call is over. It fails at `until`."""
         advance = partial(self._advance, call, until, is_enough)
         while (sleep := self._locked(advance)) is not None:
@@ -213,7 +213,9 @@ class Connection:
 
     # --- with the lock held -----------------------------------------------------------------------
 
-    def _advance(self, call: Call, until: float, is_enough: Callable[[], bool]) -> Callable[[], None] | None:
+    def _advance(
+        self, call: Http2Call, until: float, is_enough: Callable[[], bool]
+    ) -> Callable[[], None] | None:
         """Returns how the call's thread has to sleep; None if its wait is over."""
         self._waiters.pop(call, None)
         call.changed = no_listener
@@ -239,7 +241,7 @@ class Connection:
         self._hand_over()
         return None
 
-    def _forget(self, call: Call) -> None:
+    def _forget(self, call: Http2Call) -> None:
         self._http2.cancel(call)
         self._waiters.pop(call, None)
         if self._poller is call:

@@ -20,7 +20,7 @@ from etcray.client.objects.queue_states import (
 )
 
 
-class Outcome(NamedTuple):
+class FunctionOutcome(NamedTuple):
     result: Any = None
     error: BaseException | None = None
 
@@ -37,7 +37,7 @@ def report(item_id: str, attempt: int, error: BaseException) -> None:
     logger.error("attempt %d of %s %s:", attempt, item_id, kind, exc_info=error)
 
 
-def _resolve(future: asyncio.Future[Outcome], outcome: Outcome) -> None:
+def _resolve(future: asyncio.Future[FunctionOutcome], outcome: FunctionOutcome) -> None:
     if not future.done():
         future.set_result(outcome)
 
@@ -59,16 +59,16 @@ class SlotThread:
         instance, self._context = outcome.result
         return instance
 
-    def submit(self, function: Callable[[], Any]) -> asyncio.Future[Outcome]:
+    def submit(self, function: Callable[[], Any]) -> asyncio.Future[FunctionOutcome]:
         loop = asyncio.get_running_loop()
         context = contextvars.copy_context() if self._context is None else self._context.copy()
-        future: asyncio.Future[Outcome] = loop.create_future()
+        future: asyncio.Future[FunctionOutcome] = loop.create_future()
 
         def call() -> None:
             try:
-                outcome = Outcome(context.run(function))
+                outcome = FunctionOutcome(context.run(function))
             except BaseException as error:
-                outcome = Outcome(error=error)
+                outcome = FunctionOutcome(error=error)
             call_in(loop, partial(_resolve, future, outcome))
 
         self._calls.put(call)
@@ -87,7 +87,7 @@ class SlotThread:
             del call
 
 
-class Call:
+class FunctionCall:
     """A call that has begun. `task` ends when the function has, with its outcome."""
 
     def __init__(self, function: Callable[[Any], Any], message: Any, thread: SlotThread | None) -> None:
@@ -106,8 +106,10 @@ class Call:
             if not self._is_in_thread:
                 self.task.cancel()
 
-    def outcome(self) -> Outcome:
-        return Outcome(error=asyncio.CancelledError()) if self.task.cancelled() else self.task.result()
+    def outcome(self) -> FunctionOutcome:
+        if self.task.cancelled():
+            return FunctionOutcome(error=asyncio.CancelledError())
+        return self.task.result()
 
     async def _timed(self, call: Awaitable[Any]) -> Any:
         began = time.monotonic()
@@ -116,10 +118,10 @@ class Call:
         finally:
             self.seconds = time.monotonic() - began
 
-    async def _run(self, function: Callable[[Any], Any], thread: SlotThread | None) -> Outcome:
+    async def _run(self, function: Callable[[Any], Any], thread: SlotThread | None) -> FunctionOutcome:
         try:
             if thread is None:
-                return Outcome(await self._timed(function(self.message)))
+                return FunctionOutcome(await self._timed(function(self.message)))
             self._is_in_thread = True
             outcome = await thread.submit(partial(function, self.message))
             self._is_in_thread = False
@@ -128,7 +130,7 @@ class Call:
                 return outcome
             if self.is_stopped:
                 outcome.result.close()
-                return Outcome()
-            return Outcome(await self._timed(outcome.result))
+                return FunctionOutcome()
+            return FunctionOutcome(await self._timed(outcome.result))
         except (Exception, SystemExit) as error:
-            return Outcome(error=error)
+            return FunctionOutcome(error=error)

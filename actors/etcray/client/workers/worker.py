@@ -46,7 +46,7 @@ from etcray.client.objects.queue_states import (
     State,
 )
 from etcray.client.workers import calls
-from etcray.client.workers.calls import Call, Outcome, SlotThread
+from etcray.client.workers.calls import FunctionCall, FunctionOutcome, SlotThread
 from etcray.client.workers.failures import breaks_process, free_frames
 from etcray.client.workers.signals import stopping_on_sigterm
 from etcray.support.durations import Seconds, to_seconds
@@ -182,7 +182,7 @@ class AsyncWorker:
         self._queue._consumer.share_process()
         self._blocking_queue: Queue[Any] = Queue(self._clients[1], *arguments)
         self._stopping = asyncio.Event()
-        self._running: dict[asyncio.Task[Any], Call] = {}
+        self._running: dict[asyncio.Task[Any], FunctionCall] = {}
         """By slot."""
         self._settling: set[asyncio.Task[None]] = set()
         self._stop_seen = asyncio.create_task(self._stopping.wait())
@@ -266,11 +266,11 @@ class AsyncWorker:
         assert slot is not None, "a slot is a task"
         hold.errors = []
         if self._is_async:
-            call = Call(self._function, message, None)
+            call = FunctionCall(self._function, message, None)
         else:
             blocking: Message[Any] = Message(self._blocking_queue, hold.delivery)
             blocking.hold = hold
-            call = Call(self._function, blocking, thread)
+            call = FunctionCall(self._function, blocking, thread)
         self._running[slot] = call
         try:
             await _first_of(call.task, self._broken, timeout=self._time_limit)
@@ -286,7 +286,7 @@ class AsyncWorker:
                 call.stop()
             del self._running[slot]
 
-    async def _outlast(self, call: Call) -> None:
+    async def _outlast(self, call: FunctionCall) -> None:
         """A call beyond its time limit keeps its slot, because it keeps its memory."""
         await _first_of(call.task, self._stop_seen, timeout=CHECK_SECONDS)
         if not (call.task.done() or self._stopping.is_set()):
@@ -303,11 +303,11 @@ class AsyncWorker:
             self._break(failure.error)
         return Crashed(failure.error, failure.traceback) if is_broken else failure
 
-    def _ending(self, call: Call) -> tuple[Ending, bool]:
+    def _ending(self, call: FunctionCall) -> tuple[Ending, bool]:
         """How the attempt has ended, and whether a stop may be the cause. A function of etcray's own may
         return an `Ending`."""
         message, is_gone = call.message, call.is_stopped
-        result, raised = call.outcome() if call.task.done() else Outcome()
+        result, raised = call.outcome() if call.task.done() else FunctionOutcome()
         noted, message.hold.errors = message.hold.errors or [], None
         noted = [] if message.hold.state in FINISHED else noted
         errors = [one for one in (*noted, raised) if one is not None]

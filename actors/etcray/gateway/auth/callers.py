@@ -25,7 +25,7 @@ from etcray.gateway.auth.json_web_tokens import JsonWebTokens
 from etcray.gateway.auth.token_uses import TokenUses
 from etcray.gateway.dispatch.dispatcher import OWN_PARTS, Dispatcher
 from etcray.gateway.dispatch.proposals import Reply
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray_storage.errors import INVALID_AUTH_TOKEN, EtcdError
 from etcray_storage.protocol.commands import By, Credentials, ReadKind, decode_credentials
 
@@ -82,7 +82,7 @@ class Callers:
         self._answered = 0
         self._asking = asyncio.Lock()
 
-    def knows(self, call: Call) -> bool:
+    def knows(self, call: CallInfo) -> bool:
         """Set `call.by` from the cache. Returns False if that fails, and `identify` is needed."""
         credential = call.credential
         if credential is None:
@@ -118,7 +118,7 @@ class Callers:
                 session.report_at = now + self._report_seconds
                 self._uses.report(session.id, self._idle_seconds + self._report_seconds)
 
-    async def identify(self, call: Call) -> None:
+    async def identify(self, call: CallInfo) -> None:
         """Raises EtcdError if the cluster has to be asked and does not answer."""
         assert call.credential is not None, "a call without a token"
         token = _text(call.credential)

@@ -31,7 +31,7 @@ REQUESTS_INCOMPLETE_BYTES_MAX: Final = 256 * MIB
 logger = logging.getLogger(__name__)
 
 
-class Call:
+class CallInfo:
     """What a handler may know about its call besides the request."""
 
     __slots__ = ("by", "credential", "headers", "path", "peer", "session", "tally", "wants_leader")
@@ -67,11 +67,11 @@ class Call:
         return None if value is None else value.decode("latin-1")
 
 
-Audit = Callable[[Call, bytes, int, float, int], None]
+Audit = Callable[[CallInfo, bytes, int, float, int], None]
 """Called for each finished request with its message, the bytes sent, its duration in seconds, and its status
 code. For a stream it is called for each message, and once more without a message at the end.
 """
-Admission = Callable[[Call], Awaitable[None] | None]
+CallCheck = Callable[[CallInfo], Awaitable[None] | None]
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -80,7 +80,7 @@ class SharedCallState(Application):
     messages.
     """
 
-    def __init__(self, admission: Admission, audit: Audit | None = None) -> None:
+    def __init__(self, admission: CallCheck, audit: Audit | None = None) -> None:
         self.admission = admission
         """Called before every handler. It returns None to admit the call, or an awaitable that may refuse it
         with an `EtcdError`.
@@ -91,7 +91,7 @@ class SharedCallState(Application):
         self.incomplete_bytes = 0
         """The size of all partly received messages, and of the bodies of plain requests."""
 
-    async def admit(self, call: Call) -> None:
+    async def admit(self, call: CallInfo) -> None:
         """Wait for admission. Raises `EtcdError` if the call is refused."""
         if (admission := self.admission(call)) is not None:
             await admission
@@ -126,7 +126,7 @@ class CallStream(Stream, Limited):
     )
 
     def __init__(
-        self, connection: Http2, number: int, shared: SharedCallState, call: Call,
+        self, connection: Http2, number: int, shared: SharedCallState, call: CallInfo,
         inflate: Decompressor | None, seconds: float | None,
     ) -> None:  # fmt: skip
         super().__init__(connection, number)
@@ -228,7 +228,7 @@ class RequestsStream(CallStream):
     __slots__ = ("_held_bytes", "_message_bytes", "messages")
 
     def __init__(
-        self, connection: Http2, number: int, shared: SharedCallState, call: Call,
+        self, connection: Http2, number: int, shared: SharedCallState, call: CallInfo,
         inflate: Decompressor | None, seconds: float | None,
     ) -> None:  # fmt: skip
         super().__init__(connection, number, shared, call, inflate, seconds)

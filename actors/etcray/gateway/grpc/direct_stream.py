@@ -19,7 +19,7 @@ from typing import final
 
 from mypy_extensions import mypyc_attr, trait
 
-from etcray.gateway.grpc.calls import Call, RequestsStream, SharedCallState
+from etcray.gateway.grpc.calls import CallInfo, RequestsStream, SharedCallState
 from etcray.gateway.grpc.framing import HEADERS, Decompressor, frames, whole_message
 from etcray.gateway.grpc.tally import OK
 from etcray.gateway.http.http2 import Http2
@@ -82,7 +82,7 @@ class StreamSession:
         """Called last, however the call ended."""
 
 
-DirectStreamHandler = Callable[[Call, Responses], StreamSession]
+DirectStreamHandler = Callable[[CallInfo, Responses], StreamSession]
 
 
 @final
@@ -91,7 +91,7 @@ class DirectStreamMethod:
 
     __slots__ = ("call", "handler", "inflate")
 
-    def __init__(self, call: Call, handler: DirectStreamHandler, inflate: Decompressor | None) -> None:
+    def __init__(self, call: CallInfo, handler: DirectStreamHandler, inflate: Decompressor | None) -> None:
         self.call = call
         self.handler = handler
         self.inflate = inflate

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from etcray.gateway.grpc.calls import Admission, Audit, Call, SharedCallState
+from etcray.gateway.grpc.calls import Audit, CallCheck, CallInfo, SharedCallState
 from etcray.gateway.grpc.direct_stream import DirectStream, DirectStreamHandler, DirectStreamMethod
 from etcray.gateway.grpc.framing import find_decompressor, parse_timeout, status_trailers
 from etcray.gateway.grpc.streaming_call import (
@@ -42,7 +42,7 @@ class Router(SharedCallState):
     def __init__(
         self,
         plain: PlainHandler,
-        admission: Admission,
+        admission: CallCheck,
         tallies: dict[str, Tally] | None = None,
         audit: Audit | None = None,
     ) -> None:
@@ -115,7 +115,7 @@ class Router(SharedCallState):
                 raise EtcdError(Code.INTERNAL, f"invalid gRPC request method {head.method!r}")
             seconds = parse_timeout(head.timeout)
             inflate = find_decompressor(head.headers.get("grpc-encoding"))
-            call = Call(head.path, head.headers, self.tallies.get(head.path), connection.peer)
+            call = CallInfo(head.path, head.headers, self.tallies.get(head.path), connection.peer)
             direct_stream = self.direct_stream_handlers.get(head.path)
             is_admitted = head.headers.get("hasleader") is None and call.credential is None
             if direct_stream is not None and is_admitted:

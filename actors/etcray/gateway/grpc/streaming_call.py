@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 
-from etcray.gateway.grpc.calls import Call, RequestsStream, SharedCallState
+from etcray.gateway.grpc.calls import CallInfo, RequestsStream, SharedCallState
 from etcray.gateway.grpc.direct_stream import DirectStreamHandler, GatheredResponses, StreamSession
 from etcray.gateway.grpc.framing import HEADERS, Decompressor, frame
 from etcray.gateway.grpc.tally import OK
@@ -19,14 +19,14 @@ from etcray.gateway.http.http2 import Http2
 from etcray.gateway.http.http2_streams import GRPC_SUCCESS
 from etcray_storage.errors import Code, EtcdError
 
-ServerStreamHandler = Callable[[bytes, Call], AsyncGenerator[bytes, None]]
-StreamHandler = Callable[[AsyncIterator[bytes], Call], AsyncGenerator[bytes, None]]
+ServerStreamHandler = Callable[[bytes, CallInfo], AsyncGenerator[bytes, None]]
+StreamHandler = Callable[[AsyncIterator[bytes], CallInfo], AsyncGenerator[bytes, None]]
 
 
 def with_one_request(handler: ServerStreamHandler) -> StreamHandler:
     """Adapt a handler of one request. Further requests are not read."""
 
-    async def run(requests: AsyncIterator[bytes], call: Call) -> AsyncGenerator[bytes, None]:
+    async def run(requests: AsyncIterator[bytes], call: CallInfo) -> AsyncGenerator[bytes, None]:
         async for request in requests:
             async with aclosing(handler(request, call)) as responses:
                 async for response in responses:
@@ -40,7 +40,7 @@ def with_one_request(handler: ServerStreamHandler) -> StreamHandler:
 def in_a_task(handler: DirectStreamHandler) -> StreamHandler:
     """Adapt a direct stream handler to an async generator."""
 
-    async def run(requests: AsyncIterator[bytes], call: Call) -> AsyncGenerator[bytes, None]:
+    async def run(requests: AsyncIterator[bytes], call: CallInfo) -> AsyncGenerator[bytes, None]:
         changed = asyncio.Event()
         responses = GatheredResponses(changed.set)
         session = handler(call, responses)
@@ -86,7 +86,7 @@ class StreamingCall(RequestsStream):
     __slots__ = ("_arrived", "_handler")
 
     def __init__(
-        self, connection: Http2, number: int, shared: SharedCallState, call: Call, handler: StreamHandler,
+        self, connection: Http2, number: int, shared: SharedCallState, call: CallInfo, handler: StreamHandler,
         inflate: Decompressor | None, seconds: float | None,
     ) -> None:  # fmt: skip
         super().__init__(connection, number, shared, call, inflate, seconds)

@@ -17,7 +17,7 @@ from typing import final
 
 from mypy_extensions import trait
 
-from etcray.gateway.grpc.calls import Call, CallStream, SharedCallState
+from etcray.gateway.grpc.calls import CallInfo, CallStream, SharedCallState
 from etcray.gateway.grpc.framing import HEADERS, Decompressor, whole_message
 from etcray.gateway.grpc.tally import OK
 from etcray.gateway.http.http2 import Http2
@@ -69,7 +69,7 @@ class Responder:
     __slots__ = ()
 
     def by(self) -> By | None:
-        """The user; see `Call.by`."""
+        """The user; see `CallInfo.by`."""
         raise NotImplementedError
 
     def is_over(self) -> bool:
@@ -87,7 +87,7 @@ class Responder:
         return None
 
 
-UnaryHandler = Callable[[bytes, Call], Awaitable[bytes]]
+UnaryHandler = Callable[[bytes, CallInfo], Awaitable[bytes]]
 DirectHandler = Callable[[bytes, Responder], None]
 """A handler that does not block. It raises `EtcdError` to refuse a request immediately."""
 
@@ -95,7 +95,7 @@ DirectHandler = Callable[[bytes, Responder], None]
 def awaited(handler: DirectHandler) -> UnaryHandler:
     """Adapt a direct handler to a coroutine."""
 
-    async def run(request: bytes, call: Call) -> bytes:
+    async def run(request: bytes, call: CallInfo) -> bytes:
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         handler(request, _FutureAnswer(future, call.by))
         return await future
@@ -133,7 +133,11 @@ class UnaryMethod:
     __slots__ = ("call", "direct", "handler", "inflate")
 
     def __init__(
-        self, call: Call, handler: UnaryHandler, direct: DirectHandler | None, inflate: Decompressor | None
+        self,
+        call: CallInfo,
+        handler: UnaryHandler,
+        direct: DirectHandler | None,
+        inflate: Decompressor | None,
     ) -> None:
         self.call = call
         self.handler = handler

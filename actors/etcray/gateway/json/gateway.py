@@ -24,7 +24,7 @@ from typing import Any, Final
 import msgspec
 from google.protobuf.message import DecodeError
 
-from etcray.gateway.grpc.calls import Audit, Call
+from etcray.gateway.grpc.calls import Audit, CallInfo
 from etcray.gateway.grpc.framing import parse_timeout
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.grpc.streaming_call import StreamHandler
@@ -95,12 +95,12 @@ class JsonGateway:
         except EtcdError as error:
             return _error_response(error)
 
-    def _call(self, route: Route, request: HttpRequest) -> Call:
+    def _call(self, route: Route, request: HttpRequest) -> CallInfo:
         """Create the call. As in etcd, a certificate does not identify the user here: it may be a proxy's."""
         tally = self._router.tallies.get(route.rpc)
-        return Call(route.rpc, _metadata(request.headers), tally, request.peer, is_named=False)
+        return CallInfo(route.rpc, _metadata(request.headers), tally, request.peer, is_named=False)
 
-    async def _unary(self, route: Route, body: bytes, call: Call) -> bytes:
+    async def _unary(self, route: Route, body: bytes, call: CallInfo) -> bytes:
         message = _encode_request(route, next(parse_values(body), None))
         handler = self._router.unary_handlers.get(route.rpc)
         if handler is None:
@@ -116,7 +116,7 @@ class JsonGateway:
     # --- streams ----------------------------------------------------------------------------------
 
     async def _stream(
-        self, route: Route, handler: StreamHandler, body: bytes, call: Call, seconds: float | None
+        self, route: Route, handler: StreamHandler, body: bytes, call: CallInfo, seconds: float | None
     ) -> HttpResponse:
         """Start a streaming call. The response head waits for the first message, because the call may fail
         before it.
@@ -153,7 +153,7 @@ class JsonGateway:
         return partial(self._converse, route, call, seconds)
 
     async def _converse(
-        self, route: Route, call: Call, seconds: float | None, messages: AsyncIterator[bytes]
+        self, route: Route, call: CallInfo, seconds: float | None, messages: AsyncIterator[bytes]
     ) -> AsyncGenerator[bytes, None]:
         handler = self._router.stream_handlers.get(route.rpc)
         if handler is None:
@@ -176,7 +176,7 @@ class JsonGateway:
         route: Route,
         handler: StreamHandler,
         requests: AsyncIterator[bytes],
-        call: Call,
+        call: CallInfo,
         seconds: float | None,
     ) -> AsyncGenerator[bytes, None]:
         """Yield the response lines. The timeout wraps each step, because it must not fire outside this
@@ -204,7 +204,7 @@ class JsonGateway:
 
 
 @contextmanager
-def _counted(call: Call, audit: Audit | None, request: bytes = b"") -> Generator[list[int]]:
+def _counted(call: CallInfo, audit: Audit | None, request: bytes = b"") -> Generator[list[int]]:
     """Count and audit a call as gRPC does. The caller stores the bytes sent in the yielded list."""
     sent = [0]
     times = call.tally.begin()
@@ -227,7 +227,9 @@ def _counted(call: Call, audit: Audit | None, request: bytes = b"") -> Generator
             audit(call, request, sent[0], monotonic() - began_at, code)
 
 
-async def _audited(requests: AsyncIterator[bytes], call: Call, audit: Audit) -> AsyncGenerator[bytes, None]:
+async def _audited(
+    requests: AsyncIterator[bytes], call: CallInfo, audit: Audit
+) -> AsyncGenerator[bytes, None]:
     async for request in requests:
         audit(call, request, 0, 0.0, Code.OK)
         yield request

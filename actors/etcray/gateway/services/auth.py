@@ -12,7 +12,7 @@ from typing import Any, Final
 from etcray.gateway.auth.callers import is_user
 from etcray.gateway.auth.passwords import Passwords, check_length
 from etcray.gateway.dispatch.proposals import Reply
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.grpc.unary_call import UnaryHandler
@@ -70,32 +70,32 @@ class AuthService:
             add(method, self._read(read, request_type))
 
     def _command(self, kind: CommandKind, request_type: type[Any]) -> UnaryHandler:
-        async def run(request: bytes, call: Call) -> bytes:
+        async def run(request: bytes, call: CallInfo) -> bytes:
             parse_message(request_type, request)
             return await self._propose(kind, request, call)
 
         return run
 
     def _read(self, kind: ReadKind, request_type: type[Any]) -> UnaryHandler:
-        async def run(request: bytes, call: Call) -> bytes:
+        async def run(request: bytes, call: CallInfo) -> bytes:
             parse_message(request_type, request)
             reply = await self._context.dispatcher.read(kind, request, call.by, serializable=False)
             return self._context.answer(reply)
 
         return run
 
-    async def _propose(self, kind: CommandKind, request: bytes, call: Call) -> bytes:
+    async def _propose(self, kind: CommandKind, request: bytes, call: CallInfo) -> bytes:
         check_size(request)
         reply = await self._context.dispatcher.propose(kind, request, call.by)
         self._context.readers.forget()
         return self._context.answer(reply)
 
-    async def enable(self, request: bytes, call: Call) -> bytes:
+    async def enable(self, request: bytes, call: CallInfo) -> bytes:
         parse_message(rpc.AuthEnableRequest, request)
         command = encode_auth(AuthEnable(os.urandom(SECRET_BYTES)))
         return await self._propose(CommandKind.AUTH_ENABLE, command, call)
 
-    async def authenticate(self, request: bytes, call: Call) -> bytes:
+    async def authenticate(self, request: bytes, call: CallInfo) -> bytes:
         """A token for a password. Users that do not exist are refused in the same words, and after the same
         time, as wrong passwords."""
         message = parse_message(rpc.AuthenticateRequest, request)
@@ -118,7 +118,7 @@ class AuthService:
         body = rpc.AuthenticateResponse(token=token).SerializeToString()
         return self._context.answer(Reply(reply.revision, body, reply.member, reply.term))
 
-    async def user_add(self, request: bytes, call: Call) -> bytes:
+    async def user_add(self, request: bytes, call: CallInfo) -> bytes:
         message = parse_message(rpc.AuthUserAddRequest, request)
         if not is_user(message.name):
             raise error_by_number(USER_EMPTY.number)
@@ -128,14 +128,14 @@ class AuthService:
             await self._hide(message, call)
         return await self._propose(CommandKind.USER_ADD, message.SerializeToString(), call)
 
-    async def user_change_password(self, request: bytes, call: Call) -> bytes:
+    async def user_change_password(self, request: bytes, call: CallInfo) -> bytes:
         """As with etcd, a hash may come in place of a password."""
         message = parse_message(rpc.AuthUserChangePasswordRequest, request)
         if message.password:
             await self._hide(message, call)
         return await self._propose(CommandKind.USER_CHANGE_PASSWORD, message.SerializeToString(), call)
 
-    async def _hide(self, message: Any, call: Call) -> None:
+    async def _hide(self, message: Any, call: CallInfo) -> None:
         """Replace the password by its hash. Hashing is slow, so the caller's permission is checked first."""
         password, message.password = message.password, ""
         check_length(password)

@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from etcray.gateway.dispatch.proposals import Reply
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.member_ports import MemberPorts
@@ -47,7 +47,7 @@ class ClusterService:
         router.unary("/etcdserverpb.Cluster/MemberPromote", self.member_promote)
         router.unary("/etcdserverpb.Cluster/MemberList", self.member_list)
 
-    async def member_add(self, request: bytes, call: Call) -> bytes:
+    async def member_add(self, request: bytes, call: CallInfo) -> bytes:
         """The new member has no name until it is started, which the supervisor does by itself."""
         message = parse_message(rpc.MemberAddRequest, request)
         urls = checked_urls(message.peerURLs)
@@ -56,26 +56,26 @@ class ClusterService:
         reply = await self._propose(CommandKind.MEMBER_ADD, command, call.by)
         return await self._answer(reply, rpc.MemberAddResponse)
 
-    async def member_remove(self, request: bytes, call: Call) -> bytes:
+    async def member_remove(self, request: bytes, call: CallInfo) -> bytes:
         message = parse_message(rpc.MemberRemoveRequest, request)
         command = MemberRemove(MemberId(message.ID))
         reply = await self._propose(CommandKind.MEMBER_REMOVE, command, call.by)
         return await self._answer(reply, rpc.MemberRemoveResponse)
 
-    async def member_update(self, request: bytes, call: Call) -> bytes:
+    async def member_update(self, request: bytes, call: CallInfo) -> bytes:
         """As in etcd, the URLs are not validated."""
         message = parse_message(rpc.MemberUpdateRequest, request)
         command = MemberUpdate(MemberId(message.ID), tuple(message.peerURLs))
         reply = await self._propose(CommandKind.MEMBER_UPDATE, command, call.by)
         return await self._answer(reply, rpc.MemberUpdateResponse)
 
-    async def member_promote(self, request: bytes, call: Call) -> bytes:
+    async def member_promote(self, request: bytes, call: CallInfo) -> bytes:
         message = parse_message(rpc.MemberPromoteRequest, request)
         command = MemberPromote(MemberId(message.ID))
         reply = await self._propose(CommandKind.MEMBER_PROMOTE, command, call.by)
         return await self._answer(reply, rpc.MemberPromoteResponse)
 
-    async def member_list(self, request: bytes, call: Call) -> bytes:
+    async def member_list(self, request: bytes, call: CallInfo) -> bytes:
         message = parse_message(rpc.MemberListRequest, request)
         dispatcher = self._context.dispatcher
         reply = await dispatcher.read(

@@ -12,7 +12,7 @@ from etcray.gateway.auth.readers import Readers
 from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.gateway.dispatch.proposals import Reply
 from etcray.gateway.dispatch.tickets import AnswerStream, Ticket
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.unary_call import Responder
 from etcray.gateway.http.messages import HttpRequest
 from etcray.gateway.request_limits import LIMITS
@@ -91,13 +91,13 @@ class ServiceContext:
             self._header = wire.header_around(self._header_start, reply.revision, self._header_end)
         return self._header + reply.body
 
-    def admit(self, call: Call) -> Awaitable[None] | None:
+    def admit(self, call: CallInfo) -> Awaitable[None] | None:
         """Identify the caller, and refuse a call that requires a leader while there is none."""
         if call.credential is not None and not self.callers.knows(call):
             return self._identify(call)
         return self._require_leader() if call.wants_leader else None
 
-    async def _identify(self, call: Call) -> None:
+    async def _identify(self, call: CallInfo) -> None:
         await self.callers.identify(call)
         if call.wants_leader:
             await self._require_leader()
@@ -110,7 +110,7 @@ class ServiceContext:
         """Identify the user of a plain request by token or certificate; None if anonymous. Raises EtcdError
         if the members have to be asked and do not answer.
         """
-        call = Call(request.target, request.headers, None, request.peer)
+        call = CallInfo(request.target, request.headers, None, request.peer)
         if not self.callers.knows(call):
             await self.callers.identify(call)
         return call.by
@@ -125,7 +125,7 @@ class ServiceContext:
         is_led = self.dispatcher.router.leader != NO_MEMBER
         return self.dispatcher.read(ReadKind.MAY, question, by or ANYBODY, serializable=not is_led)
 
-    async def demand(self, call: Call, right: Right) -> None:
+    async def demand(self, call: CallInfo, right: Right) -> None:
         """Raises EtcdError if the caller lacks this right."""
         if self.dispatcher.router.leader == NO_MEMBER:
             await self.dispatcher.has_leader()  # and find it

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.services.lock_queue import LockQueue, line_end
@@ -32,7 +32,7 @@ class ElectionService:
         router.unary("/v3electionpb.Election/Resign", self.resign)
         router.server_stream("/v3electionpb.Election/Observe", self.observe)
 
-    async def campaign(self, request: bytes, call: Call) -> bytes:
+    async def campaign(self, request: bytes, call: CallInfo) -> bytes:
         """Return once the caller is elected. A repeated campaign with the same lease and a different value
         updates the value of its key, as Proclaim does.
         """
@@ -48,7 +48,7 @@ class ElectionService:
         key = election.LeaderKey(name=message.name, key=place.key, rev=place.revision, lease=lease)
         return election.CampaignResponse(header=place.header, leader=key).SerializeToString()
 
-    async def proclaim(self, request: bytes, call: Call) -> bytes:
+    async def proclaim(self, request: bytes, call: CallInfo) -> bytes:
         message = parse_message(election.ProclaimRequest, request)
         leader = _leader_of(message)
         lease = await self._line.lease_for(leader.lease, call)
@@ -56,20 +56,20 @@ class ElectionService:
         return election.ProclaimResponse(header=header).SerializeToString()
 
     async def _write(
-        self, key: bytes, revision: int, value: bytes, lease: int, call: Call
+        self, key: bytes, revision: int, value: bytes, lease: int, call: CallInfo
     ) -> rpc.ResponseHeader:
         answer = await self._line.write(key, revision, value, lease, call)
         if not answer.succeeded:
             raise _not_leader()
         return answer.header
 
-    async def resign(self, request: bytes, call: Call) -> bytes:
+    async def resign(self, request: bytes, call: CallInfo) -> bytes:
         """Give up the leadership. This also succeeds if the caller no longer leads."""
         leader = _leader_of(parse_message(election.ResignRequest, request))
         header = await self._line.leave(leader.key, leader.rev, call)
         return election.ResignResponse(header=header).SerializeToString()
 
-    async def leader(self, request: bytes, call: Call) -> bytes:
+    async def leader(self, request: bytes, call: CallInfo) -> bytes:
         message = parse_message(election.LeaderRequest, request)
         answer = await self._line.oldest(message.name + b"/", call)
         if not answer.kvs:
@@ -78,7 +78,7 @@ class ElectionService:
 
     # --- observing --------------------------------------------------------------------------------
 
-    async def observe(self, request: bytes, call: Call) -> AsyncGenerator[bytes, None]:
+    async def observe(self, request: bytes, call: CallInfo) -> AsyncGenerator[bytes, None]:
         """Stream the leader's key whenever the leader or its value changes. Waits while there is no
         leader.
         """
@@ -88,7 +88,7 @@ class ElectionService:
                 yield response.SerializeToString()
 
     async def _proclamations(
-        self, prefix: bytes, call: Call
+        self, prefix: bytes, call: CallInfo
     ) -> AsyncGenerator[election.LeaderResponse, None]:
         """Yield each leader value once, even if a watch restarts after a compaction."""
         told = 0
@@ -108,7 +108,7 @@ class ElectionService:
                     told = response.kv.mod_revision
                     yield response
 
-    async def _wait_for_candidate(self, prefix: bytes, revision: int, call: Call) -> None:
+    async def _wait_for_candidate(self, prefix: bytes, revision: int, call: CallInfo) -> None:
         """Wait for a put under the prefix after this revision. The caller then reads who leads."""
         async with aclosing(self._line.watch(prefix, line_end(prefix), revision + 1, call)) as responses:
             async for response in responses:
@@ -116,7 +116,7 @@ class ElectionService:
                     return
 
     async def _puts_until_deleted(
-        self, key: bytes, start_revision: int, call: Call
+        self, key: bytes, start_revision: int, call: CallInfo
     ) -> AsyncGenerator[election.LeaderResponse, None]:
         async with aclosing(self._line.watch(key, b"", start_revision, call)) as responses:
             async for response in responses:

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Final
 
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.router import Router
 from etcray_storage.errors import Code, EtcdError
 
@@ -25,12 +25,12 @@ class HealthService:
         router.unary("/grpc.health.v1.Health/Check", self.check)
         router.server_stream("/grpc.health.v1.Health/Watch", self.watch)
 
-    async def check(self, request: bytes, _call: Call) -> bytes:
+    async def check(self, request: bytes, _call: CallInfo) -> bytes:
         if request not in _NO_SERVICE_NAMED:
             raise EtcdError(Code.NOT_FOUND, "unknown service")
         return _SERVING
 
-    async def watch(self, request: bytes, _call: Call) -> AsyncGenerator[bytes, None]:
+    async def watch(self, request: bytes, _call: CallInfo) -> AsyncGenerator[bytes, None]:
         """Send the current status. It never changes while the gateway runs, so no further message follows."""
         yield _SERVING if request in _NO_SERVICE_NAMED else _SERVICE_UNKNOWN
         await asyncio.get_running_loop().create_future()

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, final
 
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.grpc.unary_call import Responder, awaited
@@ -100,7 +100,7 @@ class KvService:
         rate_limits.check(parse_message(AdmitRequest, request))
         self._propose(CommandKind.ADMIT, request, answer)
 
-    async def _compact(self, request: bytes, call: Call) -> bytes:
+    async def _compact(self, request: bytes, call: CallInfo) -> bytes:
         message = parse_message(rpc.CompactionRequest, request)
         check_size(request)
         reply = await self._dispatcher.propose(CommandKind.COMPACT, request, call.by)

@@ -17,7 +17,7 @@ from typing import Final, final
 from etcray.gateway.dispatch.leader_guard import LeaderGuard
 from etcray.gateway.dispatch.proposals import Reply
 from etcray.gateway.dispatch.tickets import Ticket
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.direct_stream import Responses, StreamSession
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
@@ -49,7 +49,7 @@ class LeaseService:
         router.unary("/etcdserverpb.Lease/LeaseLeases", self.leases)
         router.direct_stream("/etcdserverpb.Lease/LeaseKeepAlive", self._keep_alive)
 
-    async def grant(self, request: bytes, call: Call) -> bytes:
+    async def grant(self, request: bytes, call: CallInfo) -> bytes:
         """As in etcd, no lease is shorter than an election: renewals have to wait for a leader."""
         message = parse_message(rpc.LeaseGrantRequest, request)
         if message.TTL > limits.LEASE_TTL_SECONDS_MAX:
@@ -59,17 +59,17 @@ class LeaseService:
         request = message.SerializeToString()
         return self._context.answer(await self._dispatcher.propose(CommandKind.LEASE_GRANT, request, call.by))
 
-    async def revoke(self, request: bytes, call: Call) -> bytes:
+    async def revoke(self, request: bytes, call: CallInfo) -> bytes:
         parse_message(rpc.LeaseRevokeRequest, request)
         return self._context.answer(
             await self._dispatcher.propose(CommandKind.LEASE_REVOKE, request, call.by)
         )
 
-    async def time_to_live(self, request: bytes, call: Call) -> bytes:
+    async def time_to_live(self, request: bytes, call: CallInfo) -> bytes:
         parse_message(rpc.LeaseTimeToLiveRequest, request)
         return await self._read(ReadKind.LEASE_TIME_TO_LIVE, request, call.by)
 
-    async def leases(self, request: bytes, call: Call) -> bytes:
+    async def leases(self, request: bytes, call: CallInfo) -> bytes:
         parse_message(rpc.LeaseLeasesRequest, request)
         return await self._read(ReadKind.LEASE_LEASES, request, call.by)
 
@@ -77,7 +77,7 @@ class LeaseService:
         """Read from the leader, which alone tracks lease expiry."""
         return self._context.answer(await self._dispatcher.read(kind, request, by, serializable=False))
 
-    def _keep_alive(self, call: Call, responses: Responses) -> StreamSession:
+    def _keep_alive(self, call: CallInfo, responses: Responses) -> StreamSession:
         """Answer each request in order. The first error ends the stream."""
         guard = self._guard if call.wants_leader else None
         return _Renewals(self._context, responses, guard, call)
@@ -112,7 +112,7 @@ class _Renewal(Ticket):
 @final
 class _Renewals(StreamSession):
     def __init__(
-        self, context: ServiceContext, responses: Responses, guard: LeaderGuard | None, call: Call
+        self, context: ServiceContext, responses: Responses, guard: LeaderGuard | None, call: CallInfo
     ) -> None:
         self.context = context
         self._responses = responses

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.services.lock_queue import LockQueue
@@ -21,7 +21,7 @@ class LockService:
         router.unary("/v3lockpb.Lock/Lock", self.lock)
         router.unary("/v3lockpb.Lock/Unlock", self.unlock)
 
-    async def lock(self, request: bytes, call: Call) -> bytes:
+    async def lock(self, request: bytes, call: CallInfo) -> bytes:
         """Return once the caller holds the lock. A repeated call with the holder's lease returns at once. A
         caller that leaves while it waits loses its place in the queue.
         """
@@ -34,7 +34,7 @@ class LockService:
             raise EtcdError(Code.UNKNOWN, "mutex: session is expired")
         return lock.LockResponse(header=header, key=place.key).SerializeToString()
 
-    async def unlock(self, request: bytes, call: Call) -> bytes:
+    async def unlock(self, request: bytes, call: CallInfo) -> bytes:
         """Delete the lock's key. This also succeeds if the key does not exist."""
         delete = rpc.DeleteRangeRequest(key=parse_message(lock.UnlockRequest, request).key)
         answer = await self._line.delete(delete.SerializeToString(), call)

@@ -16,7 +16,7 @@ from contextlib import aclosing, suppress
 from typing import Final, NamedTuple
 
 from etcray.gateway.dispatch.dispatcher import Dispatcher
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.streaming_call import StreamHandler
 from etcray.gateway.grpc.unary_call import UnaryHandler
 from etcray_storage.errors import COMPACTED, Code, EtcdError
@@ -58,7 +58,7 @@ class LockQueue:
         self._read, self._txn, self.delete, self._grant = map(_as_unknown, (read, txn, delete, grant))
         self._watch = watch
 
-    async def lease_for(self, lease: int, call: Call) -> int:
+    async def lease_for(self, lease: int, call: CallInfo) -> int:
         """Return the caller's lease, or grant one that is never renewed."""
         if lease:
             return lease
@@ -67,7 +67,7 @@ class LockQueue:
 
     # --- joining and leaving ----------------------------------------------------------------------
 
-    async def join(self, prefix: bytes, lease: int, value: bytes, call: Call) -> Place:
+    async def join(self, prefix: bytes, lease: int, value: bytes, call: CallInfo) -> Place:
         """Enqueue a key for this lease, or find its existing one. A new key is removed again if the caller is
         cancelled meanwhile.
         """
@@ -78,7 +78,7 @@ class LockQueue:
             self._dispatcher.start(self._undo(joining, call))
             raise
 
-    async def _join(self, prefix: bytes, lease: int, value: bytes, call: Call) -> Place:
+    async def _join(self, prefix: bytes, lease: int, value: bytes, call: CallInfo) -> Place:
         key = prefix + format(lease, "x").encode()
         oldest = rpc.RequestOp(request_range=_by_age(prefix, rpc.RangeRequest.ASCEND))
         txn = rpc.TxnRequest(
@@ -97,19 +97,19 @@ class LockQueue:
         first = answer.responses[1].response_range.kvs[0].create_revision == revision
         return Place(key, revision, answer.succeeded, found_value, first, answer.header)
 
-    async def _undo(self, joining: asyncio.Future[Place], call: Call) -> None:
+    async def _undo(self, joining: asyncio.Future[Place], call: CallInfo) -> None:
         with suppress(EtcdError):
             place = await joining
             if place.created:
                 await self.leave(place.key, place.revision, call)
 
-    async def leave(self, key: bytes, revision: int, call: Call) -> rpc.ResponseHeader:
+    async def leave(self, key: bytes, revision: int, call: CallInfo) -> rpc.ResponseHeader:
         """Delete the key if its create revision is still `revision`."""
         delete = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=key))
         txn = rpc.TxnRequest(compare=[_exists_since(key, revision)], success=[delete])
         return (await self.commit(txn, call)).header
 
-    def _leave_later(self, place: Place, call: Call) -> None:
+    def _leave_later(self, place: Place, call: CallInfo) -> None:
         """Remove the key in the background, for a caller that has gone."""
 
         async def leave() -> None:
@@ -120,7 +120,7 @@ class LockQueue:
 
     # --- waiting ----------------------------------------------------------------------------------
 
-    async def wait_for_turn(self, prefix: bytes, place: Place, call: Call) -> rpc.ResponseHeader | None:
+    async def wait_for_turn(self, prefix: bytes, place: Place, call: CallInfo) -> rpc.ResponseHeader | None:
         """Wait until all older keys are gone. Returns the header of a read that found this key, or None if it
         was lost. The key is removed if the wait is interrupted.
         """
@@ -138,7 +138,7 @@ class LockQueue:
         there = bool(own.kvs) and own.kvs[0].create_revision == place.revision
         return own.header if there else None
 
-    async def _wait_until_deleted(self, key: bytes, revision: int, call: Call) -> None:
+    async def _wait_until_deleted(self, key: bytes, revision: int, call: CallInfo) -> None:
         """Wait for the deletion of a key that existed at this revision. May return early, so the caller has
         to check again.
         """
@@ -148,7 +148,7 @@ class LockQueue:
                     return
 
     async def watch(
-        self, key: bytes, range_end: bytes, start_revision: int, call: Call
+        self, key: bytes, range_end: bytes, start_revision: int, call: CallInfo
     ) -> AsyncGenerator[rpc.WatchResponse, None]:
         """Yield the watch responses that have events. Ends if the start revision is compacted; the caller
         then has to read again.
@@ -174,19 +174,21 @@ class LockQueue:
 
     # --- reading and writing ----------------------------------------------------------------------
 
-    async def oldest(self, prefix: bytes, call: Call) -> rpc.RangeResponse:
+    async def oldest(self, prefix: bytes, call: CallInfo) -> rpc.RangeResponse:
         """Read the key at the head of the queue."""
         return await self.range(_by_age(prefix, rpc.RangeRequest.ASCEND), call)
 
-    async def write(self, key: bytes, revision: int, value: bytes, lease: int, call: Call) -> rpc.TxnResponse:
+    async def write(
+        self, key: bytes, revision: int, value: bytes, lease: int, call: CallInfo
+    ) -> rpc.TxnResponse:
         """Put a value if the key's create revision is still `revision`."""
         put = rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=value, lease=lease))
         return await self.commit(rpc.TxnRequest(compare=[_exists_since(key, revision)], success=[put]), call)
 
-    async def range(self, request: rpc.RangeRequest, call: Call) -> rpc.RangeResponse:
+    async def range(self, request: rpc.RangeRequest, call: CallInfo) -> rpc.RangeResponse:
         return rpc.RangeResponse.FromString(await self._read(request.SerializeToString(), call))
 
-    async def commit(self, request: rpc.TxnRequest, call: Call) -> rpc.TxnResponse:
+    async def commit(self, request: rpc.TxnRequest, call: CallInfo) -> rpc.TxnResponse:
         return rpc.TxnResponse.FromString(await self._txn(request.SerializeToString(), call))
 
 
@@ -213,7 +215,7 @@ def _by_age(prefix: bytes, order: rpc.RangeRequest.SortOrder) -> rpc.RangeReques
 
 
 def _as_unknown(handler: UnaryHandler) -> UnaryHandler:
-    async def run(request: bytes, call: Call) -> bytes:
+    async def run(request: bytes, call: CallInfo) -> bytes:
         try:
             return await handler(request, call)
         except EtcdError as error:

@@ -21,7 +21,7 @@ from typing import Final
 
 from etcray.gateway.dispatch.dispatcher import PROBE_SECONDS_MAX
 from etcray.gateway.dispatch.routing import CATCH_UP_SECONDS
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.services import downgrade
@@ -72,7 +72,7 @@ class MaintenanceService:
         router.unary("/etcdserverpb.Maintenance/Downgrade", self.downgrade)
         router.server_stream("/etcdserverpb.Maintenance/Snapshot", self.snapshot)
 
-    async def status(self, request: bytes, call: Call) -> bytes:
+    async def status(self, request: bytes, call: CallInfo) -> bytes:
         parse_message(rpc.StatusRequest, request)
         await self._context.demand(call, Right.SIGNED_IN)
         status = (await self.asked())[0]
@@ -95,7 +95,7 @@ class MaintenanceService:
         response.errors.extend(_alarm_text(member, kind) for member, kind in status.alarms)
         return response.SerializeToString()
 
-    async def alarm(self, request: bytes, call: Call) -> bytes:
+    async def alarm(self, request: bytes, call: CallInfo) -> bytes:
         message = parse_message(rpc.AlarmRequest, request)
         dispatcher = self._context.dispatcher
         if message.action == rpc.AlarmRequest.GET:
@@ -104,14 +104,14 @@ class MaintenanceService:
         check_size(request)
         return self._context.answer(await dispatcher.propose(CommandKind.ALARM, request, call.by))
 
-    async def downgrade(self, request: bytes, call: Call) -> bytes:
+    async def downgrade(self, request: bytes, call: CallInfo) -> bytes:
         message = parse_message(rpc.DowngradeRequest, request)
         await self._context.demand(call, Right.ADMIN)
         downgrade.check(message)
         header = self._header((await self.asked())[0])
         return rpc.DowngradeResponse(header=header, version=downgrade.VERSION).SerializeToString()
 
-    async def hash(self, request: bytes, call: Call) -> bytes:
+    async def hash(self, request: bytes, call: CallInfo) -> bytes:
         """Return the member's state hash, which covers everything that it has applied, even if compacted."""
         parse_message(rpc.HashRequest, request)
         await self._context.demand(call, Right.ADMIN)
@@ -120,7 +120,7 @@ class MaintenanceService:
         response.header.revision = status.revision
         return response.SerializeToString()
 
-    async def hash_kv(self, request: bytes, call: Call) -> bytes:
+    async def hash_kv(self, request: bytes, call: CallInfo) -> bytes:
         message = parse_message(rpc.HashKVRequest, request)
         await self._context.demand(call, Right.ADMIN)
         encoded = api.encode(api.HashKVRequest(message.revision))
@@ -154,7 +154,7 @@ class MaintenanceService:
             hash_revision=reply.hash_revision,
         ).SerializeToString()
 
-    async def defragment(self, request: bytes, call: Call) -> bytes:
+    async def defragment(self, request: bytes, call: CallInfo) -> bytes:
         """Defragment one member at a time, so that the others serve normally. Unreachable members are
         skipped. As in etcd, the response is empty, and a full disk gives the code Unknown.
 
@@ -193,7 +193,7 @@ class MaintenanceService:
             raise error_by_number(reason.number)
         return rpc.DefragmentResponse().SerializeToString()
 
-    async def snapshot(self, request: bytes, call: Call) -> AsyncGenerator[bytes, None]:
+    async def snapshot(self, request: bytes, call: CallInfo) -> AsyncGenerator[bytes, None]:
         """See `snapshot_responses`."""
         parse_message(rpc.SnapshotRequest, request)
         await self._context.demand(call, Right.ADMIN)
@@ -201,7 +201,7 @@ class MaintenanceService:
             async for response in responses:
                 yield response
 
-    async def move_leader(self, request: bytes, call: Call) -> bytes:
+    async def move_leader(self, request: bytes, call: CallInfo) -> bytes:
         """Forward the request to the leader. Once the target leads, return an empty response, as etcd
         does.
         """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.services.context import ServiceContext
@@ -24,7 +24,7 @@ class RangeStreamService:
     def register(self, router: Router) -> None:
         router.server_stream("/etcdserverpb.KV/RangeStream", self.range_stream)
 
-    async def range_stream(self, request: bytes, call: Call) -> AsyncGenerator[bytes, None]:
+    async def range_stream(self, request: bytes, call: CallInfo) -> AsyncGenerator[bytes, None]:
         """A Range in pages, all of one revision: the one that was current at the first page.
 
         Header, `more` and `count` come with the last page only. Pages start small, so that the first

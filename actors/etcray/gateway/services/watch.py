@@ -30,7 +30,7 @@ from mypy_extensions import mypyc_attr
 from etcray.gateway.auth.readers import PermissionRead
 from etcray.gateway.dispatch.leader_guard import LeaderGuard
 from etcray.gateway.dispatch.proposals import Reply
-from etcray.gateway.grpc.calls import Call
+from etcray.gateway.grpc.calls import CallInfo
 from etcray.gateway.grpc.direct_stream import Responses, StreamSession
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
@@ -70,7 +70,7 @@ class WatchService:
     def register(self, router: Router) -> None:
         router.direct_stream("/etcdserverpb.Watch/Watch", self._watch)
 
-    def _watch(self, call: Call, responses: Responses) -> StreamSession:
+    def _watch(self, call: CallInfo, responses: Responses) -> StreamSession:
         """Open a watch stream. It ends only when the client leaves, an error occurs or the gateway stops."""
         guard = self._guard if call.wants_leader else None
         return _Watching(self._feed, self._context, responses, guard, call, self)
@@ -135,7 +135,7 @@ class _Watching(StreamSession):
         context: ServiceContext,
         responses: Responses,
         guard: LeaderGuard | None,
-        call: Call,
+        call: CallInfo,
         service: WatchService,
     ) -> None:
         self._loop = asyncio.get_running_loop()

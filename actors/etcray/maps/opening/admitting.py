@@ -37,7 +37,7 @@ def _first_difference(piece: Piece, digests: Iterable[tuple[int, bytes]]) -> Oth
     return None
 
 
-class Admission:
+class ItemAdmission:
     """`discard_from(index)` deletes the results in files from that index on."""
 
     def __init__(self, opened: OpenJob, discard_from: Callable[[int], None]) -> None:

@@ -27,7 +27,7 @@ from etcray.maps import records
 from etcray.maps.errors import MapError
 from etcray.maps.notes import tell
 from etcray.maps.opening import gathering, jobs
-from etcray.maps.opening.admitting import Admission
+from etcray.maps.opening.admitting import ItemAdmission
 from etcray.maps.opening.inputs import Entry, Inputs, Piece
 from etcray.maps.opening.only_driver import as_only_driver
 from etcray.maps.opening.opened import OpenJob
@@ -140,7 +140,7 @@ class _Run:
         self._inputs = inputs
         self._options = opened.options
         self._output = output
-        self._admission = Admission(opened, output.discard_from)
+        self._admission = ItemAdmission(opened, output.discard_from)
         self._packer = Packer()
         self._piece, self._offset = first, 0
         """The current piece of input, and the offset of its first unread item."""

@@ -26,7 +26,7 @@ TURN_SECONDS_MAX: Final = 30.0
 """How long a batch waits for its turn. Its gateway has given up its commands by then."""
 
 
-class Admission:
+class BatchAdmission:
     """Thread-safe."""
 
     def __init__(self, clock: Callable[[], float], election_seconds: float) -> None:

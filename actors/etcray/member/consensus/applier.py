@@ -104,8 +104,8 @@ class Applier:
         self._on_applied = on_applied
         """Called after each entry, under `state`, before its answers are delivered."""
         self._on_membership = on_membership
-        """Called after each MEMBERSHIP entry, holding only `_turn`, before its answers are delivered; see
-        `driver`."""
+        """Called after each MEMBERSHIP entry, holding only `_apply_lock`, before its answers are delivered;
+        see `driver`."""
         self.events = EventRing(machine.revision, machine.compact_revision)
         """The events for watching gateways. Appended under `state`, so they never lag the machine."""
         self._on_failure = on_failure
@@ -113,9 +113,9 @@ class Applier:
         self._throttle = throttle
         self.state = threading.Lock()
         self.values = Values(lambda: self.machine, self.state, on_failure)
-        self._changing = threading.Lock()
+        self._queue_lock = threading.Lock()
         """Guards the queue and the waiters."""
-        self._wakeup = timers.Condition(self._changing)
+        self._wakeup = timers.Condition(self._queue_lock)
         self._queue: deque[_Committed] = deque()
         """Entries that are committed and durable, but not yet applied. The core bounds them: by
         UNCOMMITTED_BYTES_MAX on the leader, and by the append window on a follower."""
@@ -123,9 +123,9 @@ class Applier:
         self._answers: dict[BatchId, list[BatchWaiter]] = {}
         self._applied_waiters: list[tuple[Index, int, Waiter[bool]]] = []
         self._waiter_number = 0
-        self._turn = threading.Lock()
+        self._apply_lock = threading.Lock()
         """Held by the one thread that takes entries from the queue and applies them."""
-        self.work = Work(Activity.APPLY, lambda: bool(self._queue) or self._turn.locked())
+        self.work = Work(Activity.APPLY, lambda: bool(self._queue) or self._apply_lock.locked())
         self._is_pausing = False
         """The thread is batching entries, and is woken only by a waiter or a large queue."""
         self._closed = False
@@ -142,14 +142,14 @@ class Applier:
         """Queue committed entries, each exactly once and in order, until the next `wake` or `apply_here`.
         Called under the driver's mutex."""
         committed = _Committed(entries, time.monotonic())
-        with self._changing:
+        with self._queue_lock:
             self._queued_bytes += committed.bytes
             self._queue.append(committed)
 
     def wake(self) -> None:
         """Have the applier's thread apply what is queued."""
         if self._queue:
-            with self._changing:
+            with self._queue_lock:
                 if not self._is_pausing or self._queued_bytes >= UNAWAITED_BYTES:
                     self._wakeup.notify()
 
@@ -159,17 +159,17 @@ class Applier:
         if not self._queue:
             return
         is_awaited = self._answers or self._applied_waiters
-        if is_awaited and self._queued_bytes <= HERE_BYTES_MAX and self._turn.acquire(blocking=False):
+        if is_awaited and self._queued_bytes <= HERE_BYTES_MAX and self._apply_lock.acquire(blocking=False):
             try:
                 self._apply_all(may_read=False)
             finally:
-                self._turn.release()
+                self._apply_lock.release()
         self.wake()
 
     def expect(self, batch: BatchId) -> BatchWaiter:
         """Register for the answers to a batch, before it is proposed."""
         waiter = BatchWaiter()
-        with self._changing:
+        with self._queue_lock:
             waiting = self._answers.setdefault(batch, [])
             waiter.is_in_log = any(earlier.is_in_log for earlier in waiting)
             waiting.append(waiter)
@@ -178,7 +178,7 @@ class Applier:
 
     def forget(self, batch: BatchId, waiter: BatchWaiter) -> None:
         """Abort a waiter, unless it is resolved, since its batch may never be applied."""
-        with self._changing:
+        with self._queue_lock:
             waiting = self._answers.get(batch)
             if waiting is None or waiter not in waiting:
                 return
@@ -189,7 +189,7 @@ class Applier:
 
     def give_up_all(self) -> None:
         """Leadership is lost: every waiting proposal must be sent to the new leader."""
-        with self._changing:
+        with self._queue_lock:
             waiting = [waiter for waiters in self._answers.values() for waiter in waiters]
             self._answers.clear()
         for waiter in waiting:
@@ -197,7 +197,7 @@ class Applier:
 
     def when_applied(self, index: Index, waiter: Waiter[bool]) -> None:
         """Resolve the waiter as soon as `index` is applied, which may be at once."""
-        with self._changing:
+        with self._queue_lock:
             if self.machine.applied_index < index:
                 self._waiter_number += 1
                 heapq.heappush(self._applied_waiters, (index, self._waiter_number, waiter))
@@ -256,7 +256,7 @@ class Applier:
         self.machine = machine
         self.compactable_index = machine.applied_index
         self.events.reset(machine.revision, machine.compact_revision)
-        with self._changing:
+        with self._queue_lock:
             self._queue.clear()
             self._queued_bytes = 0
             waiting, self._applied_waiters = self._applied_waiters, []
@@ -264,20 +264,21 @@ class Applier:
             waiter.resolve(None)
 
     def close(self) -> None:
-        with self._changing:
+        with self._queue_lock:
             self._closed = True
             self._wakeup.notify()
         self.events.close()
         if self._runner.is_alive():
             self._runner.join()
-        with self._turn:
+        with self._apply_lock:
             pass  # wait for a thread that is applying inline
         self.give_up_all()
 
     def apply_queued(self, may_read: bool = True) -> bool:
-        """Apply the next queued group of entries on this thread, which must hold `_turn` unless it is the
-        only one. False if the queue was empty, or if `may_read` is off and an entry may need the disk."""
-        with self._changing:
+        """Apply the next queued group of entries on this thread, which must hold `_apply_lock` unless it is
+        the only one. False if the queue was empty, or if `may_read` is off and an entry may need the disk.
+        """
+        with self._queue_lock:
             if not self._queue:
                 return False
             committed = self._queue.popleft()
@@ -307,7 +308,7 @@ class Applier:
             return self.machine.uncached(ranges)
 
     def _put_back(self, committed: _Committed) -> None:
-        with self._changing:
+        with self._queue_lock:
             self._queued_bytes += committed.bytes
             self._queue.appendleft(committed)
 
@@ -317,7 +318,7 @@ class Applier:
         is_busy = False
         try:
             while True:
-                with self._changing:
+                with self._queue_lock:
                     while not is_busy and not self._queue and not self._closed:
                         self._wakeup.wait()
                     is_due = self._answers or self._applied_waiters or self._queued_bytes >= UNAWAITED_BYTES
@@ -327,14 +328,14 @@ class Applier:
                         self._is_pausing = False
                     if self._closed:
                         return
-                with self._turn:
+                with self._apply_lock:
                     is_busy = self._apply_all()
         except BaseException as e:
             self._on_failure(e)
             raise
 
     def _apply_all(self, may_read: bool = True) -> bool:
-        """Apply the whole queue; the caller holds `_turn`. False if it was empty. After a failed entry
+        """Apply the whole queue; the caller holds `_apply_lock`. False if it was empty. After a failed entry
         nothing more is applied, because the state may be half updated."""
         is_anything = False
         try:
@@ -371,7 +372,7 @@ class Applier:
             self._on_slow(seconds, len(entry.data))
         resolved: list[tuple[BatchWaiter, BatchAnswer]] = []
         applied: list[Waiter[bool]] = []
-        with self._changing:
+        with self._queue_lock:
             for answer in answers:
                 for waiter in self._answers.pop((answer.session, answer.sequence), ()):
                     waiter.committed_at = committed_at

@@ -23,7 +23,7 @@ from typing import Final, cast
 
 from etcray.member.cluster_time import ClusterTime, Standing
 from etcray.member.consensus import refusals
-from etcray.member.consensus.admission import LARGE_BYTES, TURN_SECONDS_MAX, Admission
+from etcray.member.consensus.admission import LARGE_BYTES, TURN_SECONDS_MAX, BatchAdmission
 from etcray.member.consensus.applier import Applier, BatchId, BatchWaiter
 from etcray.member.consensus.driver import Driver
 from etcray.member.consensus.fence import Fence
@@ -190,7 +190,7 @@ class Calls:
         self._has_group_commit = has_group_commit
         self._proposals = GroupCommit(clock, lambda group: self._append([call.request for call in group]))
         self._rounds = GroupCommit(clock, self._confirm_group)
-        self._admission = Admission(clock, election_seconds)
+        self._admission = BatchAdmission(clock, election_seconds)
         self._applier = applier
         self._driver = driver
         self._leases = leases

@@ -52,7 +52,7 @@ from etcray.raft.raft import Raft
 from etcray.raft.ready import Ready, ReadyRecord, Role, SnapshotWanted, SoftState, Status
 from etcray.support import timers
 from etcray.support.waiters import ReadWaiter, Waiter
-from etcray_storage.log import Record
+from etcray_storage.log import LogRecord
 from etcray_storage.protocol.types import (
     NOBODY,
     EntryKind,
@@ -78,7 +78,7 @@ class RecordWriter(Protocol):
     """The driver's interface to `log.LogWriter`. Records become durable, and their callbacks run, in order of
     submission: on another thread or inside `write`, never inside the other methods."""
 
-    def submit(self, record: Record, on_durable: Callable[[], None]) -> None: ...
+    def submit(self, record: LogRecord, on_durable: Callable[[], None]) -> None: ...
 
     def submit_reset(
         self, index: Index, term: Term, hard_state: HardState, on_durable: Callable[[], None]
@@ -475,7 +475,7 @@ class Driver:
         last = record.entries[-1] if record.entries else None
         stable = (last.index, last.term) if last is not None else None
         self._writer.submit(
-            Record(hard_state=self._hard_state, entries=record.entries), lambda: self._synced(stable)
+            LogRecord(hard_state=self._hard_state, entries=record.entries), lambda: self._synced(stable)
         )
 
     def _synced(self, stable: tuple[Index, Term] | None) -> None:

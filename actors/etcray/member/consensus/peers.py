@@ -68,7 +68,7 @@ class Peer:
         self._outbox: deque[Message] = deque(maxlen=OUTBOX_MESSAGES_MAX)
         """Drops its oldest message when full: the peer has long been silent, and Raft resends."""
         self._urgent: Message | None = None
-        self._changing = threading.Lock()
+        self._lock = threading.Lock()
         self._sending = threading.Lock()
         self._holds: list[None] = []
         """One item for each call of this peer whose reply will carry its messages. Append and pop
@@ -87,14 +87,14 @@ class Peer:
 
     def send(self, message: Message) -> None:
         """Queue a message in the outbox."""
-        with self._changing:
+        with self._lock:
             self._outbox.append(message)
             if type(message) is TimeoutNow:
                 self._urgent = message
 
     def take_now(self) -> list[Message]:
         """Empty the outbox."""
-        with self._changing:
+        with self._lock:
             messages = list(self._outbox)
             self._outbox.clear()
             return messages
@@ -211,15 +211,15 @@ class Peers:
         self._fence = fence
         self._events = events
         self.mutex: Final = DriverMutex(self._flush)
-        self._changing = threading.Lock()
+        self._lock = threading.Lock()
         self._peers: dict[MemberId, Peer] = {}
-        """Replaced as a whole under `_changing`, so it may be read without the lock."""
+        """Replaced as a whole under `_lock`, so it may be read without the lock."""
         self._is_closed = False
 
     def connect(self, addresses: Mapping[int, Address]) -> None:
         """Create the peers at these addresses, and redirect the links of those that exist."""
         self._transport.introduced(addresses)
-        with self._changing:
+        with self._lock:
             self._peers = {member: peer for member, peer in self._peers.items() if not peer.is_over}
             for member, address in ((MemberId(number), address) for number, address in addresses.items()):
                 if member in self._peers:
@@ -258,12 +258,12 @@ class Peers:
         return peer.link.call(kind, request, seconds)
 
     def remove(self, member: MemberId) -> None:
-        with self._changing:
+        with self._lock:
             if member in self._peers:
                 self._peers[member].is_removed = True
 
     def close(self) -> None:
-        with self._changing:
+        with self._lock:
             self._is_closed = True
         for peer in self._peers.values():
             peer.close()

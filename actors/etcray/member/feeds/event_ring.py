@@ -104,7 +104,7 @@ class EventRing:
     ) -> None:
         self._bytes_max = bytes_max
         self._revisions_max = revisions_max
-        self._changing = threading.Lock()
+        self._lock = threading.Lock()
         self._pieces: deque[Changes] = deque()
         """In order; the first begins right above `_floor`, the last ends at `_revision`."""
         self._bytes = 0
@@ -121,7 +121,7 @@ class EventRing:
     def append(self, changes: Changes, revision: int, compact_revision: int) -> None:
         """Add one log entry's changes, with the store's revisions after it. Waiters are not woken until
         `notify`."""
-        with self._changing:
+        with self._lock:
             self._compact_revision = compact_revision
             if not len(changes):
                 return
@@ -138,7 +138,7 @@ class EventRing:
 
     def reset(self, revision: int, compact_revision: int) -> None:
         """Empty the ring and continue from the revision of an installed snapshot."""
-        with self._changing:
+        with self._lock:
             self._pieces.clear()
             self._bytes = 0
             self._floor = self._revision = revision
@@ -147,7 +147,7 @@ class EventRing:
 
     def close(self) -> None:
         """End all waiting polls."""
-        with self._changing:
+        with self._lock:
             self._closed = True
         self.notify()
 
@@ -155,7 +155,7 @@ class EventRing:
         """Wake the polls that now have events. They may continue on this thread."""
         if not self._waiting:
             return
-        with self._changing:
+        with self._lock:
             keys: dict[int, list[bytes] | None] = {}
             woken = [
                 waiter
@@ -174,14 +174,14 @@ class EventRing:
 
     def end_poll(self, gateway: int) -> None:
         """Wake this gateway's waiting poll, if it has one: the gateway has sent a newer one."""
-        with self._changing:
+        with self._lock:
             waiter = self._of_gateways.pop(gateway, None)
             if waiter is None or self._waiting.pop(waiter, None) is None:
                 return
         waiter.resolve(True)
 
     def end_polls(self) -> None:
-        with self._changing:
+        with self._lock:
             woken, self._waiting = self._waiting, {}
         for waiter in woken:
             waiter.resolve(True)
@@ -247,7 +247,7 @@ class EventRing:
     def _answer(
         self, after: int, bytes_max: int, with_previous: bool, bounds: list[bytes] | None
     ) -> RingAnswer | None:
-        with self._changing:
+        with self._lock:
             if self._closed or self._revision < after:
                 return None
             if after < self._floor:
@@ -269,14 +269,14 @@ class EventRing:
 
     def _wait(self, poll: _Poll, wait_seconds: float) -> Steps[None]:
         waiter: Waiter[bool] = Waiter()
-        with self._changing:
+        with self._lock:
             if wait_seconds <= 0 or self._is_due(poll, {}):
                 return
             self._waiting[waiter] = poll
             if poll.gateway:
                 self._of_gateways[poll.gateway] = waiter
         yield Wait(waiter, wait_seconds)
-        with self._changing:
+        with self._lock:
             self._waiting.pop(waiter, None)
             if self._of_gateways.get(poll.gateway) is waiter:
                 del self._of_gateways[poll.gateway]

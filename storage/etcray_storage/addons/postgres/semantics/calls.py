@@ -90,7 +90,7 @@ _UNITS: Final = (
 )
 
 
-class Call:
+class CallTranslator:
     """One call. Each method returns its translation, or None to leave that to the table of signatures."""
 
     def __init__(self, builder: Builder, node: Node, arguments: Sequence[Value]) -> None:
@@ -161,7 +161,7 @@ class Call:
                 return self.foreign()
             if "int8" in self._kinds:
                 narrowed = [one._replace(kind=one.kind.replace("int8", "int4")) for one in self._arguments]
-                return Call(self._builder, self._node, narrowed).translated()
+                return CallTranslator(self._builder, self._node, narrowed).translated()
         if not fitting:
             raise UnsupportedError(
                 f"{self._name}({', '.join(map(shown, self._kinds))})", REFUSED.get(self._name, "")
@@ -487,37 +487,37 @@ class Call:
         return Value(self._with(nodes), "json")
 
 
-SPECIAL: Final[dict[str, Callable[[Call], Value | None]]] = {
-    "-": Call.subtract,
-    "/": Call.divide,
-    "round": Call.round,
-    **dict.fromkeys(("quantile_cont", "quantile_disc", "mode"), Call.percentile),
-    "generate_series": Call.series,
-    "unnest": Call.unnest,
-    **dict.fromkeys(("greatest", "least"), Call.extreme),
-    **dict.fromkeys(("lag", "lead"), Call.neighbour),
-    "||": Call.concatenate,
-    **dict.fromkeys(("concat", "concat_ws"), Call.concat),
-    **dict.fromkeys(_LIKE, Call.like),
-    "string_agg": Call.joined,
-    "regexp_matches": Call.matches,
-    "regexp_full_match": Call.similar,
-    "substring": Call.substring,
-    "regexp_replace": Call.replace,
-    **dict.fromkeys(("regexp_split_to_array", "regexp_split_to_table"), Call.split),
-    "format": Call.format,
-    "to_char": Call.to_char,
-    "date_part": Call.extract,
-    "date_trunc": Call.truncate,
-    "timezone": Call.in_zone,
-    **dict.fromkeys((f"to_{unit}s" for unit in _UNITS), Call.interval),
-    "@>@": partial(Call.part, is_path=False, as_text=False),
-    "->>": partial(Call.part, is_path=False, as_text=True),
-    "@@>": partial(Call.part, is_path=True, as_text=False),
-    "@>>": partial(Call.part, is_path=True, as_text=True),
-    **dict.fromkeys(("json_extract_path", "json_extract_path_text"), Call.part_by_keys),
-    **dict.fromkeys(("@>", "<@"), Call.contains),
-    **dict.fromkeys(("to_json", "json_object"), Call.to_json),
+SPECIAL: Final[dict[str, Callable[[CallTranslator], Value | None]]] = {
+    "-": CallTranslator.subtract,
+    "/": CallTranslator.divide,
+    "round": CallTranslator.round,
+    **dict.fromkeys(("quantile_cont", "quantile_disc", "mode"), CallTranslator.percentile),
+    "generate_series": CallTranslator.series,
+    "unnest": CallTranslator.unnest,
+    **dict.fromkeys(("greatest", "least"), CallTranslator.extreme),
+    **dict.fromkeys(("lag", "lead"), CallTranslator.neighbour),
+    "||": CallTranslator.concatenate,
+    **dict.fromkeys(("concat", "concat_ws"), CallTranslator.concat),
+    **dict.fromkeys(_LIKE, CallTranslator.like),
+    "string_agg": CallTranslator.joined,
+    "regexp_matches": CallTranslator.matches,
+    "regexp_full_match": CallTranslator.similar,
+    "substring": CallTranslator.substring,
+    "regexp_replace": CallTranslator.replace,
+    **dict.fromkeys(("regexp_split_to_array", "regexp_split_to_table"), CallTranslator.split),
+    "format": CallTranslator.format,
+    "to_char": CallTranslator.to_char,
+    "date_part": CallTranslator.extract,
+    "date_trunc": CallTranslator.truncate,
+    "timezone": CallTranslator.in_zone,
+    **dict.fromkeys((f"to_{unit}s" for unit in _UNITS), CallTranslator.interval),
+    "@>@": partial(CallTranslator.part, is_path=False, as_text=False),
+    "->>": partial(CallTranslator.part, is_path=False, as_text=True),
+    "@@>": partial(CallTranslator.part, is_path=True, as_text=False),
+    "@>>": partial(CallTranslator.part, is_path=True, as_text=True),
+    **dict.fromkeys(("json_extract_path", "json_extract_path_text"), CallTranslator.part_by_keys),
+    **dict.fromkeys(("@>", "<@"), CallTranslator.contains),
+    **dict.fromkeys(("to_json", "json_object"), CallTranslator.to_json),
 }
 """Calls whose translation depends on more than the types of their arguments. For the names of the JSON
 operators, see `dialect.OPERATORS`."""

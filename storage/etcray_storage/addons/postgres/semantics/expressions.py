@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from etcray_storage.addons.postgres.semantics import documents
-from etcray_storage.addons.postgres.semantics.calls import Call
+from etcray_storage.addons.postgres.semantics.calls import CallTranslator
 from etcray_storage.addons.postgres.semantics.patterns import UnsupportedError
 from etcray_storage.addons.postgres.semantics.values import (
     FOREIGN,
@@ -179,7 +179,7 @@ class Expressions:
     def _function(self, node: Node) -> Value:
         arguments = [self.value(one["expression"]) for one in node["arguments"]]
         self.inside(node, ("arguments",))
-        call = Call(self._builder, node, arguments)
+        call = CallTranslator(self._builder, node, arguments)
         if any(one["name"] for one in node["arguments"]):
             return call.foreign()
         if node["function_name"] == "row":

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from etcray.runtime import looking
+from etcray.runtime import activity_probe
 
 SLEEPS = "threading.Event().wait()"
 COMPUTES = "threading.Thread(target=lambda: sum(itertools.repeat(0))).start()"
@@ -25,7 +25,7 @@ COMPUTES = "threading.Thread(target=lambda: sum(itertools.repeat(0))).start()"
     ],
 )
 def test_a_process_works_if_it_answers_or_computes(monkeypatch, program, is_stopped, answer, works):
-    monkeypatch.setattr(looking, "SAMPLE_SECONDS", 0.03)
+    monkeypatch.setattr(activity_probe, "SAMPLE_SECONDS", 0.03)
     handle, reply = mock.Mock(), Future()
     handle.status.remote().future.return_value = reply
     if answer is not None:
@@ -36,6 +36,6 @@ def test_a_process_works_if_it_answers_or_computes(monkeypatch, program, is_stop
             process.stdout.readline()
             if is_stopped:
                 process.send_signal(signal.SIGSTOP)
-            assert looking.looker()(handle, process.pid, "status") is works
+            assert activity_probe.probe_function()(handle, process.pid, "status") is works
         finally:
             process.kill()

@@ -9,7 +9,7 @@ SAMPLES: Final = 20
 SAMPLE_SECONDS: Final = 0.1
 
 
-def looker() -> Callable[..., bool]:
+def probe_function() -> Callable[..., bool]:
     """A function for a task on the actor's node. It takes the actor's handle and process ID, and a method
     with its arguments. It returns whether the actor works: it answers that call, or in at least half of the
     samples one of its threads runs, waits for a CPU or waits for a disk. Ray sends it by value, so it also
