@@ -108,7 +108,7 @@ def test_sql_and_backups_outlive_the_machine_of_the_history(hosts, tmp_path):
     print(f"a new copy was complete after {time.monotonic() - lost_at:.1f} s")
     events = hosts.disk(third) / "data/jobs/history-3/events.log"
     wait_for(lambda: "copied source=history-2" in events.read_text(), "the transfer in the log")
-    shown = hosts.run(1, "sh", "-c", f"PATH={PROGRAMS}:$PATH; {example('deployment.md', 'history status')}")
+    shown = hosts.run(1, "sh", "-c", f"PATH={PROGRAMS}:$PATH; {example('sql.md', 'status --name')}")
     print(shown)
     assert "history on 10.99.0.2 was replaced" in shown
 
@@ -125,7 +125,7 @@ def test_sql_and_backups_outlive_the_machine_of_the_history(hosts, tmp_path):
     restarted = hosts.run(1, "etcray", "restart", "--name", "jobs")
     assert "restarting history" in restarted
     print(restarted)
-    hosts.run(1, "sh", "-c", f"PATH={PROGRAMS}:$PATH; {example('deployment.md', 'config set')}")
+    hosts.run(1, "sh", "-c", f"PATH={PROGRAMS}:$PATH; {example('sql.md', 'config set')}")
     wait_for(lambda: len(list(hosts.directory.glob("host*/data/jobs/history*"))) == 1, "one copy")
     assert ask(CONTENT) == [[2, 0]]
     assert ask(f"cluster.backup({str(hosts.directory / 'manual')!r}).revision") == 3

@@ -105,16 +105,17 @@ assert rows == [("active", 2, None), ("dead", 1, "not an image"), ("ready", 6, N
 """
 
 
-def test_shared_state_and_coordination(machine):
-    for blocks in (examples("ray-programs.md", "python"), examples("coordination.md", "python")):
-        machine.python("".join(blocks) * 2)  # a second run finds the data of the first
+def test_shared_state(machine):
+    program = "".join(examples("ray-programs.md", "python"))
+    machine.python(program * 2)  # a second run finds the data of the first
 
 
 def test_queues(machine):
-    check = ITEMS_IN_EVERY_STATE.format(query=example("queues.md", "AS queue"))
-    program = "".join(examples("queues.md", "python"))
+    check = ITEMS_IN_EVERY_STATE.format(query=example("reference/queues.md", "AS queue"))
+    program = example("tasks.md", "def worker") + example("tasks.md", "def resize")
+    program += example("tasks.md", "def crawl")
     machine.python(program + program + check)  # a second run finds the data of the first
-    assert re.search(r"(?s)thumbnails.*not an image", machine.run(example("queues.md", "queue retry")))
+    assert re.search(r"(?s)thumbnails.*not an image", machine.run(example("tasks.md", "queue retry")))
     assert "not an image" not in machine.run("etcray queue stats thumbnails")
 
 
@@ -137,7 +138,8 @@ assert attempts[-4:] == [
 
 def test_background_tasks(machine):
     program = example("tasks.md", "def count_words") + example("tasks.md", "def render")
-    machine.python(program + ITEMS_WITH_EVERY_OUTCOME.format(query=example("queues.md", "FROM attempts")))
+    query = example("reference/queues.md", "FROM attempts")
+    machine.python(program + ITEMS_WITH_EVERY_OUTCOME.format(query=query))
     printed = machine.run(example("tasks.md", "etcray queue show"))
     assert re.search(r"(?s)state +done.*result +2\n.*not cancelled", printed)
     opening = example("tasks.md", "def count_words").partition("def ")[0]
@@ -238,7 +240,7 @@ def test_authentication_users_and_roles(machine):
 
 
 def test_dry_run(machine):
-    printed = machine.run(example("starting.md", "--dry-run"))
+    printed = machine.run(example("reference/starting.md", "--dry-run"))
     assert re.search(r"decision: create\n.*--quota-backend-bytes=8G", printed, re.S)
     machine.run("test ! -e trial")
 

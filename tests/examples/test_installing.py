@@ -86,12 +86,12 @@ def test_the_service(checkout):
         layers = f"lowerdir=/{folder},upperdir=/var/{folder}-upper,workdir=/var/{folder}-work"
         checkout.run(f"mkdir /var/{folder}-{{upper,work}} && mount -t overlay overlay -o {layers} /{folder}")
     checkout.run(f"cp /var/hosts /etc/hosts\n{WITHOUT_COMPILER}\nPATH=/usr/bin:$PATH")
-    checkout.run(example("deployment.md", "useradd"), seconds=INSTALL_SECONDS)
+    checkout.run(example("configuration.md", "useradd"), seconds=INSTALL_SECONDS)
     # The service's user cannot write bytecode, so each of its processes would compile Ray again.
     checkout.run(f"/opt/etcray/bin/python -c 'import {', '.join(IMPORTED_BY_ACTORS)}'")
 
     unit = configparser.ConfigParser()
-    unit.read_string(example("deployment.md", "[Unit]"))
+    unit.read_string(example("configuration.md", "[Unit]"))
     service = unit["Service"]
     user, state = service["User"], f"/var/lib/{service['StateDirectory']}"
     checkout.run(f"install -d -o {user} -m {service['StateDirectoryMode']} {state}")
@@ -101,7 +101,7 @@ def test_the_service(checkout):
     up = checkout.start(f"{as_user} {service['ExecStart']} &\necho $! >/var/tmp/pid\nwait $!", until="ready")
     systemd.wait_for("READY=1")
 
-    assert "is ready" in checkout.run(example("deployment.md", "runuser"))
+    assert "is ready" in checkout.run(example("configuration.md", "runuser"))
     checkout.run("kill -TERM $(cat /var/tmp/pid)")
     up.wait()
     systemd.wait_for("STOPPING=1")

@@ -28,11 +28,13 @@ def test_a_partition_of_the_leaders_region(machine):
 
 
 def test_predictions(machine):
-    assert "65,536" in machine.run(example("prediction.md", "rtt_ms=30"))
-    machine.run(example("prediction.md", "clients.duckdb"), seconds=SECONDS)
+    assert "65,536" in machine.run(example("reference/prediction.md", "rtt_ms=30"))
+    machine.run(example("reference/prediction.md", "clients.duckdb"), seconds=SECONDS)
     assert "extrapolated" in (machine.home / "clients.html").read_text()
 
 
 def test_fit_and_validation(machine):
-    assert "requests/s" in machine.run(shorter(example("prediction.md", "run calibrate")), seconds=SECONDS)
-    assert "all-small" in machine.run(shorter(example("prediction.md", "run validate")), seconds=SECONDS)
+    printed = machine.run(shorter(example("reference/prediction.md", "run calibrate")), seconds=SECONDS)
+    assert "requests/s" in printed
+    printed = machine.run(shorter(example("reference/prediction.md", "run validate")), seconds=SECONDS)
+    assert "all-small" in printed

@@ -130,7 +130,7 @@ def test_cuts_end_no_process_and_keep_the_history_consistent(tmp_path, transport
         site.scheme, settings = "http", site.config / "etcray.yaml"  # the recorder does not speak TLS
         plain = re.sub(r"(cert|key)-file: .*\n", "", settings.read_text())
         plain += f"listen: 0.0.0.0:{PORTS['etcray']}\n"  # it has no user either, and its host is no Ray node
-        settings.write_text(plain.replace("transport: direct", f"transport: {transport}"))
+        settings.write_text(plain + f"transport: {transport}\n")
         (site.config / "env").write_text(re.sub(r"ETCRAY_.*\n", "", (site.config / "env").read_text()))
         site.copy_configuration()
         for number in HOSTS:

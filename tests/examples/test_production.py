@@ -238,7 +238,7 @@ def test_three_hosts_serve_without_the_head_and_restore_after_the_loss_of_all_di
         assert site.processes() == before
 
         head.run(USERS, answers=["root's", "root's", "app's", "app's", "app's"])
-        assert "transport direct" in site.check_health(1)
+        assert "transport ray" in site.check_health(1)
         assert [len(list(site[n].var.glob("lib/etcray/data/default/member*"))) for n in (1, 2, 3)] == [1] * 3
         assert "user name is empty" in head.run("! etcray get /app/greeting")
         assert "permission denied" in head.run('! etcray put /other 1 --user "app:app\'s"')

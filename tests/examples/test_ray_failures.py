@@ -74,7 +74,7 @@ def site(request, tmp_path):
         if storage == "redis":
             use_redis(site)
         settings = site.config / "etcray.yaml"
-        settings.write_text(settings.read_text().replace("transport: direct", f"transport: {transport}"))
+        settings.write_text(settings.read_text() + f"transport: {transport}\n")
         site.copy_configuration()
         yield site
 

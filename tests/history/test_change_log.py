@@ -23,7 +23,7 @@ from etcray.history.maintenance.erasing import erase_directory
 from etcray_storage.lineage import DROPPED_VALUE
 from etcray_storage.query.changes import search
 from tests.addons.postgres.serving import serving
-from tests.examples.blocks import examples
+from tests.examples.blocks import example, examples
 from tests.history.copied import at, copy_of
 from tests.history.model import Model, ask, open_store, table_of
 from tests.manual.markdown import DOCS
@@ -192,8 +192,9 @@ def run(store):
 
 @pytest.mark.slow
 def test_the_manual_shows_what_its_commands_print(run):
-    page = (DOCS / "what-changed.md").read_text()
-    for command in examples("what-changed.md", "sh"):
+    page = (DOCS / "what-changed.md").read_text() + (DOCS / "kubernetes-history.md").read_text()
+    of_kubernetes = example("kubernetes-history.md", "--namespace shop")
+    for command in (*examples("what-changed.md", "sh"), of_kubernetes):
         result = run(*shlex.split(command, comments=True)[1:])
         assert f"{command}```\n\n```text\n{result.output}```" in page, result.output
     for query in examples("what-changed.md", "sql"):

@@ -189,7 +189,7 @@ def test_under_uv_run_the_working_directory_is_uploaded_only_on_request(monkeypa
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
 def test_systemd_accepts_the_unit_in_the_manual(tmp_path):
-    unit = example("deployment.md", "[Unit]")
+    unit = example("configuration.md", "[Unit]")
     (tmp_path / "etcray.service").write_text(unit.replace("/opt/etcray/bin/etcray", sys.executable))
     command = ["systemd-analyze", "verify", "--man=no", tmp_path / "etcray.service"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)

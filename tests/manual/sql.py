@@ -82,7 +82,7 @@ COLUMNS = {
     "back.",
     "attempts.duration": "Time from the start to the end.",
     "attempts.outcome": "`running`, `done`, `failed`, `released`, `cancelled` or `deleted`; NULL if unknown. "
-    "See [Each item's past](../queues.md#each-items-past).",
+    "See [Each item's past](queues.md#each-items-past).",
     "attempts.error": "Why this attempt failed; NULL unless it did, and if the value was erased.",
     "is_dead_letter": "Whether this attempt made the item a dead letter.",
     "due_at": "When the item was put, plus its delay, on the producer's clock.",

@@ -18,7 +18,7 @@ PROGRAM = Path(__file__).with_name("disruptions.py")
 @needs.RAY_2_55
 def test_the_example_scales_from_zero(tmp_path):
     program = (DOCS / "examples/serve_tasks.py").read_text()
-    shown = example("serve-task-api.md", "etcray.serve.TaskAdapter")
+    shown = example("reference/serve-task-api.md", "etcray.serve.TaskAdapter")
     assert all(part in program for part in shown.split("\n\n"))
     with Machine(tmp_path) as machine:
         printed = machine.python(program)

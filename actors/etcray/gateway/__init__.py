@@ -6,7 +6,7 @@ Any etcd v3 client works. One port serves gRPC over HTTP/2, and HTTP/1.1 or HTTP
 checks, metrics and etcray's own routes; a connection's first bytes select the protocol. A write is applied
 exactly once, even if the leader fails while it is in flight. A linearizable read sees every write that was
 acknowledged before it was sent. A gateway is stateless: it may crash at any time, and clients use another
-one. Its limits and differences from etcd are in actors/docs/limits.md and differences.md.
+one. Its limits and differences from etcd are in actors/docs/limits.md and reference/differences.md.
 
 The path of a request
 ---------------------

@@ -1,5 +1,5 @@
 """Ray Serve's task API on a queue of etcray. Optional: it needs `pip install 'ray[serve]'`, and nothing else
-imports it. The manual is actors/docs/serve-task-api.md.
+imports it. The manual is actors/docs/reference/serve-task-api.md.
 
     adapter      `TaskAdapter`, Serve's `TaskProcessorAdapter`
     consumer     the worker of a replica: handlers by name, and tasks that it cannot process

@@ -76,7 +76,7 @@ def shown(place, revision, *, with_managers=False):
 
 def test_the_commands_of_the_page(served):
     run, revisions = served
-    lines = example("kubernetes-history.md", "etcray log").splitlines()
+    lines = example("kubernetes-history.md", "etcray log /registry").splitlines()
     log, values, diff = (run(*shlex.split(line, comments=True)[1:]).splitlines() for line in lines)
     assert log[-2].endswith("v2  Deployment  by kubectl  spec.replicas: 2 → 5")
     assert [json.loads(line[line.index("{") :]) for line in reversed(values)] == [

@@ -1,5 +1,5 @@
 # etcray: pure
-"""Decides what a start does. actors/docs/starting.md has the same rules as a table.
+"""Decides what a start does. actors/docs/reference/starting.md has the same rules as a table.
 
 - No start weakens TLS, authentication, the audit log, a redaction or an erasure, unless its options ask for
   that, and then it says so.
