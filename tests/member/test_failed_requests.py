@@ -103,7 +103,7 @@ def test_an_error_in_another_call_is_logged(cluster, monkeypatch):
 def test_an_error_in_a_write_before_it_is_proposed_is_logged(cluster, monkeypatch, kind):
     expect("request_failed", matching="ZeroDivisionError")
     (opened,) = all_opened(cluster)
-    monkeypatch.setattr(opened.calls, "_time_ms", lambda: 1 / 0)
+    monkeypatch.setattr(opened.calls._time, "lead_ms", lambda: 1 / 0)
     batch = encode_batch(command(2, CommandKind.PUT, PutRequest(key=b"a")))
     with pytest.raises(MemberUnreachableError, match="ZeroDivisionError"):
         cluster.leader().answer(kind, batch if kind is Kind.PROPOSE else encode([batch]))

@@ -27,7 +27,9 @@ def export(store: HistoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
     monkeypatch.setattr(history_export, "ask", answer)
     at = SimpleNamespace(client=lambda: nullcontext(SimpleNamespace(timeout=9)), answer=lambda *_: None)
-    return lambda first, last: history_export.export(str(tmp_path / "out"), first, last, 1_000, at)
+    return lambda first, last: history_export.export(
+        str(tmp_path / "out"), first, last, 1_000, at, show_secrets=False
+    )
 
 
 def test_an_export_can_be_repeated_but_replaces_nothing(export, tmp_path: Path, capsys) -> None:
