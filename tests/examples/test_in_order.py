@@ -1,4 +1,4 @@
-"""A reader follows the README and then the manual, in the order of its index and in one directory.
+"""A reader follows the examples of the manual and the README, in one directory.
 
 Each test continues where the one above it ended. Pages that ask for an empty directory, other hosts or
 sample data are tested in other files."""
@@ -51,23 +51,6 @@ def rows(machine, query):
     return machine.run('etcray sql "$(cat query.sql)" --format csv')
 
 
-def test_readme(machine):
-    for member in status(machine)["members"]:  # any of them may lead by the time the program asks
-        failures.expect("died", process=member["process_id"])
-    printed = machine.python(example("/README.md", "os.kill"))
-    (killed,) = re.findall(r"killed the leader, (\w+)\n", printed)
-    assert "\n50 tasks finished\n" in printed
-    assert re.search(r"(?s)mod_revision.*running.*done", machine.run(example("/README.md", "etcray sql")))
-    wait_for(lambda: (now := status(machine))["healthy"] and any(m["restarts"] for m in now["members"]))
-    machine.retry("etcray status --require healing | grep 'restarted once'")
-    restarts = {one["name"]: one["restarts"] for one in status(machine)["members"] if one["restarts"]}
-    assert restarts == {killed: 1}
-
-
-def test_the_task_of_the_readme(machine):
-    assert machine.python(example("/README.md", "Worker")) == "waiting\n3\n"
-
-
 def test_quick_start(machine):
     assert machine.python(example("quick-start.md", "Cluster.connect")) == "{'name': 'small'}\n"
     printed = machine.run(example("quick-start.md", "etcray put"))
@@ -76,6 +59,10 @@ def test_quick_start(machine):
     assert machine.run(example("quick-start.md", "etcdctl")) == "greeting\nhello\n"
     printed = machine.run(example("quick-start.md", "etcray status"))
     assert re.search(r"(?s)is ready.* leads term=.*http://127.0.0.1:2379/", printed)
+
+
+def test_the_task_of_the_readme(machine):
+    assert machine.python(example("/README.md", "Worker")) == "3\n"
 
 
 def test_python_client(machine):
@@ -179,7 +166,8 @@ def test_psql_psycopg_and_duckdb(machine):
     assert re.search(r"\d \| greeting \| hello", machine.run(example("sql-tools.md", "--listen-sql")))
     assert machine.python(example("sql-tools.md", "import psycopg")) == "[('greeting', b'hello')]\n"
 
-    assert re.search(r"/tasks/\d+ +│ running", machine.run(example("sql-tools.md", "etcray history export")))
+    printed = machine.run(example("sql-tools.md", "etcray history export"))
+    assert re.search(r"/settings/model .*small", printed)
     assert re.search(r"│ +\d{3,} │", machine.run(example("sql-tools.md", "export_directory")))
     assert machine.python(example("sql-tools.md", "kv.duckdb()")) == "[('web', 3)]\n"
     assert machine.python(example("sql-tools.md", "import duckdb")) == "[('greeting',)]\n"
@@ -194,8 +182,25 @@ def test_psql_psycopg_and_duckdb(machine):
         assert "canary-1" not in printed
 
 
+def test_the_cluster_of_the_readme_on_an_existing_ray(machine):
+    machine.run("etcray down")  # in place of Ctrl-C, so the data of a private Ray is opened again
+    machine.run(example("/README.md", "ray start --head"))
+    assert ADDRESS in machine.run(example("/README.md", "--address auto") + "etcray status")
+    for member in status(machine)["members"]:  # any of them may lead by the time the program asks
+        failures.expect("died", process=member["process_id"])
+    printed = machine.python(example("/README.md", "ray.kill"))
+    (killed,) = re.findall(r"killed the leader, (\w+)\n", printed)
+    assert "\n50 tasks finished\n" in printed
+    assert re.search(r"(?s)mod_revision.*running.*done", machine.run(example("/README.md", "etcray sql")))
+    wait_for(lambda: (now := status(machine))["healthy"] and any(m["restarts"] for m in now["members"]))
+    machine.retry("etcray status --require healing | grep 'restarted once'")
+    restarts = {one["name"]: one["restarts"] for one in status(machine)["members"] if one["restarts"]}
+    assert restarts == {killed: 1}
+
+
 def test_on_a_ray_cluster(machine):
-    machine.run("ETCRAY_NODES=1\n" + example("ray-cluster.md", "ray start --head"))
+    """On the Ray of the README. `test_loss_of_the_ray_cluster` starts this page's own."""
+    machine.run("ETCRAY_NODES=1")
     assert "is ready" in machine.run(example("ray-cluster.md", "etcray status --name jobs"))
     assert re.search(r"\[\d+, \d+, \d+\]", machine.python(example("ray-cluster.md", "def work")))
     machine.run(example("ray-cluster.md", "--transport-ports 2380"))

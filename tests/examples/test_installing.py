@@ -47,7 +47,7 @@ def checkout(machine, wheels):
 
 def test_the_first_command_of_the_readme(checkout):
     checkout.run(WITHOUT_COMPILER)
-    command = example("/README.md", "etcray up")
+    command = example("/README.md", "pip install -q . ")
     up = checkout.start(command, until="endpoint 127.0.0.1:2379", seconds=INSTALL_SECONDS)
     assert checkout.run(".venv/bin/etcray put greeting hello") == "OK\n"
     assert up.interrupt().endswith("stopped\n")

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from etcray_bench.report.charts import charts_of
 from etcray_bench.results.reading import read_runs
 from tests.etcd_tools import require_etcd
 from tests.examples.blocks import example, examples
@@ -55,12 +56,15 @@ def test_chosen_rows_of_the_table(machine):
     assert "- command: etcray experiment run performance --set" in printed
 
 
-def test_the_experiment_of_the_readme(machine):
+def test_the_experiments_of_the_readme(machine):
     (machine.home / ".venv").symlink_to(sys.prefix)
     printed = machine.run(example("/README.md", "experiment sweep"), seconds=HOURS)
     assert "6 of 6 points done" in printed
-    assert printed.count(" verified") == 6
+    assert "1 of 1 points done" in printed
+    assert printed.count(" verified") == 7
     assert "<svg" in (machine.home / "etcray-results.html").read_text()
+    runs = read_runs(machine.home / "etcray-results.duckdb")
+    assert {"scaling", "roles"} <= {chart.plot.kind for run in runs for chart in charts_of(run)}
 
 
 @pytest.mark.long(part="experiments")
