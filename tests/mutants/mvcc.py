@@ -18,13 +18,13 @@ MUTANTS = (
     Mutant(
         "a key that is written again keeps its version",
         "M8",
-        (Edit("_life", "pairs.version(previous) + 1", "pairs.version(previous)"),),
+        (Edit("_create_and_version", "pairs.version(previous) + 1", "pairs.version(previous)"),),
         (_RANGE + "::test_a_single_key_is_found_with_all_its_fields",),
     ),
     Mutant(
         "a key that is written again has another create revision",
         "M8",
-        (Edit("_life", "return pairs.create_revision(previous), ", "return main, "),),
+        (Edit("_create_and_version", "return pairs.create_revision(previous), ", "return main, "),),
         (_RANGE + "::test_a_single_key_is_found_with_all_its_fields",),
     ),
     Mutant(

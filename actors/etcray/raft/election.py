@@ -26,7 +26,7 @@ _DOUBLINGS_MAX: Final = 16
 
 def tick(state: State, may_campaign: bool) -> None:
     """Once the election timeout has expired, forget the leader and start an election. A member that cannot
-    campaign forgets the leader too: gateways take its word that there is one."""
+    campaign forgets the leader too, because gateways believe any member that names one."""
     if state.now < state.election_deadline:
         return
     if state.leader != NOBODY:
@@ -131,7 +131,7 @@ def _other_voters(state: State) -> list[MemberId]:
 
 
 def handle_pre_vote_request(state: State, message: PreVoteRequest) -> None:
-    """Tell the sender whether this member would vote for it in the next term. This is not binding."""
+    """Tell the sender whether this member would vote for it in the next term. The answer is not binding."""
     granted = state.log.is_up_to_date(message.last_index, message.last_term)
     if not granted and state.leader == NOBODY and state.role is Role.FOLLOWER:
         state.election_deadline = min(state.election_deadline, state.now)  # this member's log is newer
@@ -140,8 +140,8 @@ def handle_pre_vote_request(state: State, message: PreVoteRequest) -> None:
 
 
 def answer_pre_vote(state: State, candidate: MemberId, granted: bool) -> None:
-    """The response includes the commit index, for `_learns_of_change`. It is omitted during a snapshot
-    install, when the log on disk may already be reset and lack the committed entry."""
+    """Send the response. It includes the commit index, for `_learns_of_change`, except during a snapshot
+    install: the log on disk may then be reset already, and lack the committed entry."""
     if state.installing is not None:
         state.send(PreVoteResponse(state.member, candidate, state.term, granted, Index(0), Term(0)))
         return
@@ -153,7 +153,8 @@ def answer_pre_vote(state: State, candidate: MemberId, granted: bool) -> None:
 
 
 def handle_vote_request(state: State, message: VoteRequest) -> None:
-    """The candidate need not be a voter in this member's view, as either may lack the newest membership. The
+    """Grant the vote unless this term has a leader or another vote, or the candidate's log is behind. The
+    candidate need not be a voter in this member's view, as either may lack the newest membership. The
     candidate counts the votes under the membership that it has applied."""
     granted = (
         state.vote in (NOBODY, message.sender)
@@ -172,7 +173,8 @@ def handle_vote_request(state: State, message: VoteRequest) -> None:
 
 
 def report_answer(state: State, request: PreVoteRequest | VoteRequest, refusal: Cause) -> None:
-    """Without a `refusal`, the request is granted. A vote has one event, even if its request is repeated."""
+    """Add the event for the answer to a request: granted if `refusal` is NO_CAUSE, otherwise refused. A
+    granted vote has one event, even if its request is repeated."""
     if isinstance(request, PreVoteRequest):
         kind = EventKind.PRE_VOTE_REFUSED if refusal.what else EventKind.PRE_VOTE
     elif (request.term, request.sender) == (state.term, state.vote):

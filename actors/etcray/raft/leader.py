@@ -60,6 +60,8 @@ def _append(state: State, data: bytes, kind: EntryKind) -> Index:
 
 
 def _report_commit(state: State, leading: Leadership, reader: MemberId) -> None:
+    """If the follower `reader` lacks the commit index, have the next flush send it: a read there waits for
+    it."""
     progress = leading.progress.get(reader)
     if progress is not None and progress.known_commit < state.commit:
         progress.heartbeat_due, progress.commit_due_at = True, state.now
@@ -67,6 +69,7 @@ def _report_commit(state: State, leading: Leadership, reader: MemberId) -> None:
 
 
 def read_index(state: State, leading: Leadership, reader: MemberId) -> int:
+    """See `Raft.read_index`. A read is held back until this leader has committed an entry of its own term."""
     _report_commit(state, leading, reader)
     state.last_read_token += 1
     token = state.last_read_token
@@ -247,6 +250,7 @@ def maybe_commit(state: State, leading: Leadership) -> None:
 
 
 def _note_read_echo(state: State, leading: Leadership, progress: Progress, sequence: int) -> None:
+    """Record the ReadIndex round that a response echoes, and confirm the reads that now have a quorum."""
     if progress.read_sequence_echoed < sequence <= progress.read_sequence_sent:
         progress.read_sequence_echoed = sequence
         if not leading.reads.is_idle:
@@ -271,6 +275,8 @@ def _idle_delay(state: State, leading: Leadership, since: float) -> float:
 
 
 def _heartbeat_at(state: State, leading: Leadership, progress: Progress) -> float:
+    """When the peer's next heartbeat is due. An idle leader delays it if the peer has answered and knows
+    everything."""
     at = progress.sent_at + state.config.heartbeat_s
     is_up_to_date = progress.asked_at == inf and progress.known_commit >= state.log.last_index
     return at + _idle_delay(state, leading, progress.sent_at) if is_up_to_date else at
@@ -285,6 +291,8 @@ def _step_down_at(state: State, leading: Leadership) -> float:
 
 
 def tick(state: State, leading: Leadership) -> None:
+    """Step down if the quorum or this member's disk is overdue. Otherwise end transfers that have timed out,
+    and send the heartbeats that are due."""
     if leading.voter_progress and state.now >= _step_down_at(state, leading):
         state.note_timeout()
         state.cause = Cause(

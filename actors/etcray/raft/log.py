@@ -60,14 +60,25 @@ class RaftLog:
         self._reader = reader
         self._cache_bytes_max = cache_bytes_max
         self._cache: list[Entry] = []
+        """The newest entries, up to `last_index`. They include all that are not durable yet."""
         self._cache_first = Index(reader.last_index + 1)
+        """The index of the first cached entry. Earlier entries are read from the durable log."""
         self._cache_bytes = 0
+        """The cache's memory. Above the limit, an append evicts the oldest durable entries."""
         self._rewrites = 0
+        """How often entries were replaced, by a conflict or a snapshot. It tells `stable_to` that a report is
+        stale."""
         self._in_flight: deque[tuple[Index, Term, int]] = deque()
+        """For each record that is being written, oldest first: its last index, that entry's term, and
+        `_rewrites` when it was handed out."""
         self.base_index: Index = reader.base_index
+        """The last compacted entry, or 0. A peer that lacks it needs a snapshot."""
         self.base_term: Term = reader.base_term
+        """That entry's term, which an append of the next entry must name."""
         self.last_index: Index = reader.last_index
+        """The newest entry, durable or not; `base_index` if the log has no entries."""
         self.last_term: Term = reader.term(reader.last_index)
+        """That entry's term. Votes compare logs by this term, and then by `last_index`."""
         self.stable_index: Index = self.last_index
         """Entries up to here are durable on this member; <= handed_index."""
         self.handed_index: Index = self.last_index

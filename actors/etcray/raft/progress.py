@@ -56,41 +56,64 @@ class Progress:
 
     def __init__(self, last_index: Index, now: float) -> None:
         self.state = ProgressState.PROBE
+        """How entries are sent to the peer. A new leader begins by probing every peer."""
         self.match_index = Index(0)
         """The peer's log is durable and equal to the leader's up to here. Never decreases, and only the
         peer's own acknowledgements raise it."""
         self.next_index = Index(last_index + 1)
-        """The next entry to send; > match_index."""
+        """The next entry to send; > match_index. In REPLICATE it advances with each append, before the
+        acknowledgement. In PROBE it is a guess, which each rejection lowers."""
         self.known_commit = Index(0)
-        """The peer knows that everything up to here is committed."""
+        """The highest commit index that the peer has reported. It tells whether a reader on the peer needs a
+        heartbeat, whether an idle leader may send fewer, and when a removed leader may leave."""
         self.wants_commit = False
+        """The peer's last response asked to be told of each commit, because it serves watchers. In REPLICATE,
+        a commit then sets `commit_due_at`."""
         self.commit_due_at = inf
-        """When the commit index has to be sent to the peer, unless an append carries it earlier."""
+        """When the commit index has to be sent to the peer, unless an append carries it earlier. Infinite if
+        none is due."""
         self.sent_at = now
+        """When the last append was sent, with or without entries. The next heartbeat is timed from it."""
         self.heard_at = now
-        """When the peer last responded. A new leader gives every peer one election timeout to respond."""
+        """When the peer last responded. The leader steps down if too few voters have responded recently. A
+        new leader gives every peer one election timeout to respond."""
         self.heartbeat_due = False
+        """The next flush must send the peer an append, even if it is empty. Any append clears this."""
         self.is_next = True
-        """Whether the current flush may send to the peer. See preferred.py, also for the next four fields."""
+        """Whether the current flush may send to the peer. `preferred.choose` sets it at the start of each
+        flush."""
         self.asked_at = inf
-        """When the oldest unanswered message was sent."""
+        """When the first append since the peer's last response was sent; infinite if there is none. A peer
+        that leaves it unanswered for `append_delay_s` is not preferred."""
         self.slow_until = 0.0
         """The peer responded late, and is not preferred until this time."""
         self.lacks_since = inf
-        """Since when messages have been held back from the peer."""
+        """Since when messages have been held back from the peer; infinite if none are. They are sent at the
+        latest `append_delay_s` after this time."""
         self.round_trip_s = 0.0
-        """The recent minimum round-trip time: a faster response sets it, and slower ones raise it
-        gradually."""
+        """The recent minimum round-trip time: a faster response sets it, and slower ones raise it gradually.
+        The leader prefers the peers for which it is shortest."""
         self._timed_at = inf
-        """When the message being timed was sent. The next two fields hold its index and read sequence."""
+        """When the append whose round trip is being measured was sent; infinite if there is none. Only
+        appends in REPLICATE are timed, one at a time."""
         self._timed_index = 0
+        """The last entry of the timed append, or 0 if it had none. The measurement waits for its
+        acknowledgement."""
         self._timed_sequence = 0
+        """The ReadIndex round of the timed append. The measurement also waits for its echo."""
         self.probe_sent = False
+        """In PROBE: no entries are sent until the peer responds. It is also set after a failed call or a
+        snapshot, so that the next heartbeat serves as the probe."""
         self.snapshot_deadline = 0.0
+        """In SNAPSHOT: when the leader stops waiting for the transfer's result, and probes again."""
         self.read_sequence_sent = 0
+        """The newest ReadIndex round sent to the peer. While reads wait, a newer round causes a heartbeat."""
         self.read_sequence_echoed = 0
+        """The newest round that the peer has echoed. Reads are confirmed once a quorum has echoed theirs."""
         self._in_flight: deque[tuple[Index, int]] = deque()
+        """In REPLICATE: the last index and the size of each unacknowledged append, oldest first."""
         self._in_flight_bytes = 0
+        """The sum of those sizes. Sending pauses when the appends or their bytes reach the window's limit."""
 
     def asked(self, now: float) -> None:
         """Record that a request was sent to the peer."""
@@ -98,7 +121,8 @@ class Progress:
         self.asked_at = min(self.asked_at, now)
 
     def heard(self, now: float, delay_s: float, slow_s: float) -> None:
-        """Record a response from the peer."""
+        """Record a response from the peer. If it took longer than `delay_s`, the peer counts as slow for
+        `slow_s`."""
         if now > self.asked_at + delay_s:
             self.slow_until = now + slow_s
         self.heard_at = now

@@ -64,7 +64,9 @@ class Raft:
         collide for ever."""
         self.state = State(config, log, hard_state, membership, applied, rng, now)
         self._first_term = hard_state.term
+        """The term at the start. While it lasts, this member has seen no election: see `peers_found`."""
         self._handed_soft_state = self._soft_state()
+        """The role, leader and term that the driver last saw. `ready` reports only a difference from them."""
 
     # --- inputs ---------------------------------------------------------------------------
 
@@ -194,8 +196,9 @@ class Raft:
     def checked_read_index(
         self, now: float, term: Term, followers: tuple[MemberId, ...], reader: MemberId = NOBODY
     ) -> Index | None:
-        """The index for a read whose caller checks that these followers have no term above `term`. None if
-        that would not confirm this leader: use `read_index` then. Raises NotLeaderError."""
+        """The index for a linearizable read that needs no ReadIndex round, because its caller checks that
+        `followers` have no term above `term`. None if that check would not confirm this leader: use
+        `read_index` then. Raises NotLeaderError."""
         return leader.checked_read_index(self.state, self._leading(now), term, followers, reader)
 
     def nearest_quorum(self) -> tuple[MemberId, ...]:
@@ -218,7 +221,8 @@ class Raft:
         transfer.begin(self.state, self._leading(now), to)
 
     def give_way(self, why: str, fit: Collection[MemberId], now: float) -> bool:
-        """If this member leads, begin to hand over to a `fit` voter that responds. Returns whether it has."""
+        """If this member leads, begin to hand its leadership to a voter that is in `fit` and responds.
+        Returns whether a handover has begun. `why` is the reason for the event log."""
         state, leading = self.state, self.state.leading
         state.advance_clock(now)
         if leading is None or leading.transfer is not None:
@@ -432,11 +436,11 @@ class Raft:
                 PeerStatus(
                     member=peer,
                     is_learner=peer in state.membership.learners,
-                    state=one.state,
-                    match_index=one.match_index,
-                    next_index=one.next_index,
-                    heard_at=one.heard_at,
+                    state=peer_progress.state,
+                    match_index=peer_progress.match_index,
+                    next_index=peer_progress.next_index,
+                    heard_at=peer_progress.heard_at,
                 )
-                for peer, one in progress.items()
+                for peer, peer_progress in progress.items()
             ),
         )

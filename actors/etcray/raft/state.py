@@ -34,8 +34,11 @@ class Transfer:
         self.target = target
         """A voter; or NOBODY for any voter, if this leader was removed."""
         self.deadline = deadline
+        """When the leader abandons the transfer and accepts proposals again. A removed leader steps down
+        instead."""
         self.timeout_now_sent = False
-        """Reset with each heartbeat, so that `TimeoutNow` is repeated."""
+        """Whether the target was told to campaign. Each heartbeat clears it, so that a lost `TimeoutNow` is
+        repeated."""
 
 
 class Leadership:
@@ -50,25 +53,32 @@ class Leadership:
         self.first_index = Index(last_index + 1)
         """The no-op that opened the term: this and every later entry is of the leader's term."""
         self.reads = ReadRounds()
+        """The linearizable reads that wait for a quorum to confirm this leadership."""
         self.uncommitted: deque[tuple[Index, int, float]] = deque()
-        """The index, size and time of this leader's uncommitted proposals."""
+        """The index, size and time of each uncommitted proposal, oldest first. A commit removes those that it
+        covers."""
         self.uncommitted_bytes = 0
+        """The sum of those sizes. A proposal that would raise it above `uncommitted_bytes_max` is dropped."""
         self.elected_at = now
+        """When this leadership began. It stands in for the proposal time of the no-op, in `commit_s`."""
         self.commit_s = 0.0
-        """How long the oldest entry of the last commit had waited for it."""
+        """How long the last commit took, from the proposal of its oldest entry. The leader's own disk gets
+        this much more time: see own_disk.py."""
         self.awaited_index = Index(0)
+        """The committed entry that the leader's own disk has to write next, or has written last."""
         self.disk_deadline = inf
-        """A committed entry, and when it has to be durable here: see own_disk.py."""
+        """When the leader steps down unless `awaited_index` is durable here. Infinite while it is."""
         self.transfer: Transfer | None = None
-        """While it is set, proposals are dropped."""
+        """The leadership transfer in progress, if any. Meanwhile proposals are dropped."""
         self.removed_at = Index(0)
         """The entry that removed this leader, or 0. It leads until the others know of the commit: see
         transfer.py."""
         self.active_at = now
-        """When this leader last took a proposal or a checked read. A ReadIndex round does not count: it has
-        heartbeats of its own, and even an idle cluster runs some."""
+        """When this leader last took a proposal or a checked read. Some time later it is idle, and sends
+        fewer heartbeats. A ReadIndex round does not count: it has heartbeats of its own, and even an idle
+        cluster runs some."""
         self.flush_due = True
-        """Some peer may have a message to be sent."""
+        """A message may be due for some peer, so the next `Raft.ready` calls `leader.flush`."""
 
     def adopt(self, membership: Membership, member: MemberId, last_index: Index, now: float) -> None:
         """Keep the progress of remaining members. A new member gets one election timeout to respond."""
@@ -79,6 +89,8 @@ class Leadership:
 
 
 class State:
+    """One member's Raft state. Only `term`, `vote`, `commit` and the log are stored, and `commit` may lag."""
+
     def __init__(
         self,
         config: RaftConfig,
@@ -91,10 +103,13 @@ class State:
     ) -> None:
         self.config = config
         self.member = config.member
+        """This member's ID."""
         self.rng = rng
+        """The core's only source of randomness. It varies the times at which members campaign."""
         self.now = now
         """The latest time that the caller passed; never decreases."""
         self.log = RaftLog(log, config.log_cache_bytes)
+        """The entries, and how many of them are durable."""
         self.log.find_changes(applied, config.apply_bytes_max)
         assert self.log.base_index <= applied <= self.log.last_index, (
             f"applied {applied}, but the log has {self.log.base_index + 1}..{self.log.last_index}"
@@ -104,45 +119,72 @@ class State:
         )
 
         self.term = hard_state.term
+        """The highest term that this member has seen. Messages of lower terms are refused."""
         self.vote = hard_state.vote
+        """The candidate that this member voted for in `term`, or NOBODY. A new term clears it."""
         self.commit = Index(max(min(hard_state.commit, self.log.last_index), applied))
         """The highest index known to be committed. Decreases only if a crash loses the newest value."""
         self.applied = applied
-        """Handed out for apply up to here; <= commit and <= the log's stable index."""
+        """The last entry that was handed to the driver to be applied; <= commit and <= the log's stable
+        index."""
         self.role = Role.FOLLOWER
+        """Every member starts as a follower. The role decides which responses count."""
         self.leader = NOBODY
+        """The leader of `term`, which may be this member. NOBODY if none is known, or if it seems to be
+        down."""
         self.cause = NO_CAUSE
         """The reason for the next ROLE event. Set by the code that changes the leader."""
         self.leader_heard_at = now
+        """When this follower last heard from the leader. For `silence_s` after that it ignores vote
+        requests."""
         self.votes: dict[MemberId, bool] = {}
-        """The responses to this member's current pre-vote or vote."""
+        """Whether each voter that has responded, this member included, granted the current pre-vote or vote.
+        Empty for a follower and for a leader."""
         self.leading: Leadership | None = None
-        """Set exactly while the role is LEADER."""
+        """The leader's own state. It is set exactly while the role is LEADER."""
         self.installing: SnapshotMeta | None = None
         """A snapshot that is accepted but not yet installed. Meanwhile the log does not grow and no election
         starts."""
         self.campaign_wanted_at = Index(0)
         """The last index of a `TimeoutNow` that waits for a membership change to be applied; otherwise 0."""
         self.last_read_token = 0
+        """The token of the newest linearizable read. It never restarts, so no two leaderships use the same
+        token."""
         self.wants_commit_until = 0.0
-        """Until this time, acknowledgements set `wants_commit`."""
+        """Until this time, this follower's acknowledgements ask the leader to report each commit promptly."""
 
         self.handed_hard_state = hard_state
+        """The term, vote and commit index in the last record for the log. A new term or vote needs a new
+        record."""
         self.messages: list[Message] = []
+        """Messages that may be sent at once. `Raft.ready` hands out and empties this and the other lists
+        below."""
         self.messages_after_sync: list[Message] = []
+        """Messages, such as votes and acknowledgements, that may be sent only once all records so far are
+        durable."""
         self.read_states: list[ReadState] = []
+        """The reads that a quorum has confirmed, each with the index that must be applied before its
+        answer."""
         self.reads_lost: list[int] = []
+        """The tokens of the reads that were unconfirmed when this member lost its leadership."""
         self.snapshots_wanted: list[SnapshotWanted] = []
+        """The peers that need a snapshot from this leader, because their next entry is compacted."""
         self.snapshot_to_hand_out: SnapshotMeta | None = None
+        """The snapshot of `installing`, until a `Ready` without new entries has taken it to the driver."""
         self.events: list[RaftEvent] = []
+        """Decisions such as votes and changes of role, for the event log."""
         self.reported: tuple[Role, Term, MemberId] = (self.role, self.term, self.leader)
-        """What the last ROLE event said."""
+        """The role, term and leader of the last ROLE event. A difference from them causes the next one."""
 
         self.timed_out_at = -inf
-        """When this member last gave up on a silent leader, or as the leader on a silent quorum."""
+        """When this member last gave up on a silent leader, or as the leader on a silent quorum. A second
+        timeout soon after it starts the backoff."""
         self.backoff_until = -inf
+        """Until this time, a leader or its quorum may be silent BACKOFF_FACTOR times as long."""
         self.election_timeout = 0.0
+        """A random duration between one and two `election_s`. Each message from the leader restarts it."""
         self.election_deadline = 0.0
+        """When this member forgets the leader and, if it may, starts a pre-vote. A leader does not use it."""
         self.draw_election_timeout()
         self.adopt(membership)
 
@@ -152,8 +194,11 @@ class State:
         """Use this membership, which is that of the applied state, from now on."""
         assert membership.voters, "a membership without voters can never decide anything"
         self.membership = membership
+        """The voters and learners. Every quorum is counted among these voters."""
         self.members = frozenset(membership.voters) | frozenset(membership.learners)
+        """The IDs of both. Responses from any other sender are ignored."""
         self.is_voter = self.member in membership.voters
+        """Whether this member may campaign, and counts itself in a quorum."""
         if membership.voters == (self.member,) and self.leading is None:
             self.election_deadline = self.now  # A single voter campaigns immediately.
 
@@ -189,6 +234,8 @@ class State:
         self.election_deadline = self.now + self.election_timeout * self.timeout_factor()
 
     def note_timeout(self) -> None:
+        """Record that a leader or a quorum was silent for too long. A repeat starts the backoff: see
+        BACKOFF_FACTOR."""
         period = BACKOFF_ELECTION_TIMEOUTS * self.config.election_s
         if self.now < self.timed_out_at + period:
             self.backoff_until = self.now + period
@@ -263,8 +310,8 @@ class State:
         self.events.append(RaftEvent(kind, self.term, self.role, peer, at, reason))
 
     def report_role(self) -> None:
-        """Report a change of role, term or leader. This is called between transitions, so that a state
-        through which one of them only passes is not reported."""
+        """Add a ROLE event if the role, term or leader has changed. Callers do this after a transition is
+        complete, so its intermediate states are not reported."""
         current = (self.role, self.term, self.leader)
         if current != self.reported:
             self.reported = current

@@ -48,7 +48,8 @@ class Journal:
         self.bytes = 0
         """The total size of the payloads."""
         self.used_since: float | None = None
-        """When the log's maintenance first saw it closed or with a record, by the monotonic clock."""
+        """When the log's maintenance first saw this journal closed or with a record, by the monotonic clock.
+        It is converted to a segment some time after that."""
         self._descriptor = descriptor
         self._starts = array("q", [0])
         """Where each row begins, and where the next one will."""
@@ -59,7 +60,8 @@ class Journal:
     def create(
         cls, directory: Path, number: int, preallocated: PreallocatedFiles, *, is_synced: bool
     ) -> Journal:
-        """The caller syncs the directory once there is a row: until then the file may be lost."""
+        """Create an empty journal, from a preallocated file if there is one. The caller syncs the directory
+        once there is a row: until then the file may be lost."""
         path = journal_path(directory, number)
         preallocated_end = preallocated.take(path)
         flags = 0 if preallocated_end else os.O_CREAT | os.O_EXCL
@@ -84,7 +86,8 @@ class Journal:
         return self._starts[-1] >= self._preallocated_end
 
     def append(self, row: Row) -> None:
-        """Add a row; durable when it returns. Raises StorageFullError: the file is as it was before."""
+        """Add a row, which is durable when this returns. After StorageFullError, the file has the same rows
+        as before."""
         length = ROW_BYTES_MIN + len(row.payload)
         start = self._starts[-1]
         try:
@@ -104,7 +107,8 @@ class Journal:
             written += write_at(self._descriptor, [rest], start + written)
 
     def scan(self) -> Iterator[Row]:
-        """All complete rows of an existing file, in order."""
+        """Yield the rows of an existing file in order, and record their positions. The scan ends at the first
+        row that is incomplete or does not continue the checksum chain."""
         size = os.fstat(self._descriptor).st_size
         checksum: Checksum | None = None
         while (row := self._read_next(size)) is not None:
@@ -156,7 +160,7 @@ class Journal:
         os.close(self._descriptor)
 
     def drop(self, preallocated: PreallocatedFiles) -> None:
-        """Close it, and reuse or remove its file. The caller syncs the directory."""
+        """Close the journal, and reuse or remove its file. The caller syncs the directory."""
         self.close()
         preallocated.recycle(self.path)
 

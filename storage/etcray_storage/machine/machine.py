@@ -97,12 +97,14 @@ class StateMachine:
         self.outcomes = b""
         """The encoded `Outcomes` of that entry."""
         self._retries: list[int] = []
+        """The positions of that entry's batches that had been applied before, and so changed nothing."""
         self._flushed_index = Index(0)
+        """The applied index at the last `take_flush`."""
         self._store = Store(reader, cache_bytes)
         self._clock = Clock()
         self._version = Version()
         self.leases = Leases(self._store, self._clock, self._version)
-        """Other classes must not change the leases."""
+        """The leases and their keys. Other classes may read them, but must not change them."""
         self._sessions = Sessions()
         self._alarms = Alarms()
         self._members = Members(founders)
@@ -145,11 +147,12 @@ class StateMachine:
         return self._store.current_bytes
 
     def note_read(self, revision: int) -> None:
-        """A client may go on reading at this revision."""
+        """Record that a client may go on reading at this revision, for `take_oldest_read`."""
         self._store.note_read(revision)
 
     def take_oldest_read(self) -> int:
-        """The oldest revision that a read has asked for since the last call; beyond all if none has."""
+        """The oldest revision that a read has asked for since the last call. If none has, a number above
+        every revision."""
         return self._store.take_oldest_read()
 
     def trim(self) -> bool:
@@ -202,7 +205,7 @@ class StateMachine:
 
     @property
     def over_quota(self) -> frozenset[MemberId]:
-        """Those of them whose alarm is only for the quota. Needs no lock."""
+        """The members of `low_on_space` whose alarm is only for the quota. Needs no lock."""
         return self._alarms.for_quota
 
     @property
@@ -212,7 +215,7 @@ class StateMachine:
 
     @property
     def auth_changes(self) -> int:
-        """Changes whenever users or roles change, or authentication is enabled or disabled."""
+        """A number that changes whenever users or roles change, or authentication is enabled or disabled."""
         return self._auth.revision << 1 | self._auth.is_enabled
 
     @property
@@ -232,7 +235,7 @@ class StateMachine:
 
     @property
     def cluster_version(self) -> int:
-        """See `versions`. May be read without the lock."""
+        """The version whose rules the machine applies: see `versions`. May be read without the lock."""
         return self._version.value
 
     @property
@@ -247,11 +250,12 @@ class StateMachine:
 
     @property
     def ranges(self) -> int:
-        """The number of ranges served by this instance; `txns` counts transactions."""
+        """The number of ranges that this instance has served."""
         return self._handlers.ranges
 
     @property
     def txns(self) -> int:
+        """The number of transactions that this instance has served."""
         return self._handlers.txns
 
     @property
@@ -300,7 +304,8 @@ class StateMachine:
             answers = [self._apply_batch(data, place) for place, data in enumerate(payload.batches)]
             self._clock.lead_ms = 0
         self.changes = self._store.end_entry()
-        revisions, errors = [one.revisions for one in answers], [one.errors for one in answers]
+        revisions = [answer.revisions for answer in answers]
+        errors = [answer.errors for answer in answers]
         self.outcomes = encode_outcomes(Outcomes(revision_before, revisions, errors, self._retries))
         self._state_hash.advance(
             entry,
@@ -314,6 +319,8 @@ class StateMachine:
         return answers
 
     def _apply_batch(self, data: bytes, place: int) -> BatchAnswer:
+        """Apply a batch at most once: a retry gets the earlier answer. A batch with sequence 0 opens a
+        gateway's session. `place` is the batch's position in its entry."""
         batch = _decode_batch(data)
         if batch is None:
             return BatchAnswer(0, 0, [], [], [])
@@ -335,8 +342,10 @@ class StateMachine:
         return answer
 
     def _apply_commands(self, batch: Batch) -> BatchAnswer:
+        """Run the commands in order. While writes need no checks, plain puts and transactions take fast
+        paths."""
         revisions: list[int] = []
-        numbers: list[int] = []
+        error_numbers: list[int] = []
         bodies: list[bytes] = []
         store, handlers = self._store, self._handlers
         time_ms, is_own = self._clock.time_ms, batch.session == INTERNAL_SESSION
@@ -351,22 +360,24 @@ class StateMachine:
                 count = store.put_plain(requests, position, puts_end, time_ms)
                 if count:  # the same empty answers that `_put` would give
                     revisions += range(store.revision - count + 1, store.revision + 1)
-                    numbers += [0] * count
+                    error_numbers += [0] * count
                     bodies += [b""] * count
                     position += count
                     continue
             if kind == _TXN and takes_any_write:
-                number, body = handlers.unchecked_txn(requests[position], time_ms)
+                error_number, body = handlers.unchecked_txn(requests[position], time_ms)
             else:
-                number, body = handlers.command(kind, requests[position], is_own)
+                error_number, body = handlers.command(kind, requests[position], is_own)
                 takes_any_write = self._takes_any_write()
             revisions.append(store.revision)
-            numbers.append(number)
+            error_numbers.append(error_number)
             bodies.append(body)
             position += 1
-        return BatchAnswer(batch.session, batch.sequence, revisions, numbers, bodies)
+        return BatchAnswer(batch.session, batch.sequence, revisions, error_numbers, bodies)
 
     def _may_overfill_queue(self, requests: list[bytes]) -> bool:
+        """Whether queues are short of space and a request may write to one, so that its puts must be
+        checked."""
         if not (self._store.queues.weight and self._handlers.queue_space.is_crowded()):
             return False
         return any(QUEUES in request for request in requests)
@@ -390,15 +401,15 @@ class StateMachine:
         """Answer a `ReadKind` from what is applied now; changes nothing. A transaction that could write is
         refused as malformed. A list of members has no revision, as in etcd.
 
-        With `loaded`, rows come from there instead of the tables: what it raises comes out of here, and
-        the same read may then be tried again. With `inline_bytes`, the body holds no more bytes of values,
-        and only cached ones; it is marked if any is missing (see `mvcc.memory.references`)."""
+        With `loaded`, rows come from there instead of the tables. If `loaded` raises because it lacks a row,
+        the caller may load that row and try again. The body holds at most `inline_bytes` of values, and then
+        only cached ones; it is marked if any is missing (see `mvcc.memory.references`)."""
         self._begin_read(loaded, inline_bytes)
         try:
-            number, body = self._handlers.read(kind, request)
+            error_number, body = self._handlers.read(kind, request)
         finally:
             self._end_read()
-        return Answer(0 if kind == ReadKind.MEMBER_LIST else self.revision, number, body)
+        return Answer(0 if kind == ReadKind.MEMBER_LIST else self.revision, error_number, body)
 
     def select(self, kind: int, request: bytes, loaded: ValueReader, with_count: bool) -> Selection | None:
         """The first half of a read of a range, for a caller that serializes the response itself. None for
@@ -448,7 +459,7 @@ class StateMachine:
 
     @property
     def cached_bytes(self) -> int:
-        """The size of the value cache. May be read without the lock, as `uncached_values`."""
+        """The size of the value cache. This and `uncached_values` may be read without the lock."""
         return self._store.cache.size
 
     @property
@@ -463,7 +474,7 @@ class StateMachine:
     def entry_needs(self, entry: Entry) -> list[KeyRange]:
         """Return the `needs` of all batches of an entry."""
         batches = [_decode_batch(data) for data in decode_payload(entry.data).batches] if entry.data else []
-        return [one for batch in batches if batch is not None for one in self.needs(batch)]
+        return [needed for batch in batches if batch is not None for needed in self.needs(batch)]
 
     def uncached(self, ranges: list[KeyRange]) -> list[bytes]:
         """The pairs in these ranges whose values are not cached, as references, up to the prefetch limits."""
@@ -480,7 +491,7 @@ class StateMachine:
         return list(found)
 
     def in_memory(self, found: list[bytes]) -> list[bytes]:
-        """See `Store.in_memory`."""
+        """Return these pairs, with every value that can be added without reading the tables."""
         return self._store.in_memory(found)
 
     def keep(self, found: list[bytes], for_next_entry: bool = False) -> None:
@@ -555,25 +566,26 @@ class StateMachine:
         """Fill a fresh machine with what the tables hold: all revisions, and the newest item of each (part,
         key)."""
         assert self.applied_index == 0, f"restore into a machine that applied {self.applied_index}"
-        of_part: dict[str, list[StateItem]] = {}
+        items_by_part: dict[str, list[StateItem]] = {}
         for item in items:
-            of_part.setdefault(item.part, []).append(item)
-        self._version.restore(of_part.pop(version.PART, []))  # first: a later one may store unknown parts
+            items_by_part.setdefault(item.part, []).append(item)
+        # The cluster version comes first, because a later version may store parts that are unknown here.
+        self._version.restore(items_by_part.pop(version.PART, []))
         self._store.restore(revision, compact_revision, rows)
-        for item in of_part.pop(alarms.PART, []):
+        for item in items_by_part.pop(alarms.PART, []):
             self._alarms.restore(item)
-        for item in of_part.pop(clock.PART, []):
+        for item in items_by_part.pop(clock.PART, []):
             self._clock.restore(item)
-        self._sessions.restore(of_part.pop(sessions.PART, []))
-        self.leases.restore(of_part.pop(leases.PART, []))
-        self._members.restore(of_part.pop(members.PART, []))
-        self._auth.restore(of_part.pop(auth.PART, []))
-        self._quotas.restore(of_part.pop(quotas.PART, []))
-        self._source.restore(of_part.pop(source.PART, []))
-        self._control.restore(of_part.pop(control.PART, []))
+        self._sessions.restore(items_by_part.pop(sessions.PART, []))
+        self.leases.restore(items_by_part.pop(leases.PART, []))
+        self._members.restore(items_by_part.pop(members.PART, []))
+        self._auth.restore(items_by_part.pop(auth.PART, []))
+        self._quotas.restore(items_by_part.pop(quotas.PART, []))
+        self._source.restore(items_by_part.pop(source.PART, []))
+        self._control.restore(items_by_part.pop(control.PART, []))
         if applied_index:
-            self._state_hash.restore(next(iter(of_part.pop(state_hash.PART, [])), None))
-        assert not of_part, f"state items of unknown parts: {', '.join(sorted(of_part))}"
+            self._state_hash.restore(next(iter(items_by_part.pop(state_hash.PART, [])), None))
+        assert not items_by_part, f"state items of unknown parts: {', '.join(sorted(items_by_part))}"
         self.applied_index = self._flushed_index = applied_index
         self.applied_term = applied_term
 

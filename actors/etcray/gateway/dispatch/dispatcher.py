@@ -52,6 +52,7 @@ answered within the shorter timeout."""
 LEADER_CONFIRMED_SECONDS = 1.0
 """For how long an answer of the leader proves that there is one. Not final, because tests shorten it."""
 LINKS_SECONDS: Final = 5.0
+"""How long `has_leader` waits for the members' addresses in a gateway that has just started."""
 IDLE_AFTER_SECONDS: Final = 5.0
 IDLE_TICK_SECONDS: Final = 0.5
 """The clock's tick once no request has waited for IDLE_AFTER_SECONDS."""
@@ -86,16 +87,18 @@ class Dispatcher:
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self.clock = TickClock(self._loop.time)
-        """For all timeouts. It skips pauses of this process."""
+        """The clock of all timeouts. It skips pauses of this process."""
         self._links = dict(links)
         self._has_links = asyncio.Event()
         self.is_read_only = False
         """The cluster follows a source: clients may change neither keys nor leases."""
         self.is_only_gateway = True
-        """If so, `highest_revision` covers every write that any client knows of."""
+        """The cluster has no other gateway, so `highest_revision` covers every write that any client knows
+        of."""
         self._relay_above = tuning.relay_above_gateways
         self.election_seconds = timing.election_seconds
         self.router = BatchRouter(links, secrets.randbits(62))
+        """Decides to which member each batch goes, and when it is resent."""
         self.router.request_seconds = max(REQUEST_SECONDS, 5.0 + 2 * self.election_seconds)
         self.proposals = Proposals(self.router, rng, tuning)
         self.reads = {
@@ -103,7 +106,8 @@ class Dispatcher:
             for queue in (_KEYS, _RANGES, _OTHERS)
             for serializable in (True, False)
         }
-        """Reads of one key, and of leases, members and permissions, do not wait behind lists."""
+        """The queues of reads. Reads of one key, and of leases, members and permissions, have queues of their
+        own, so that they do not wait behind large ranges."""
         self.keep_alives = KeepAlives(self.router)
         self._sources: tuple[Proposals | Reads | KeepAlives, ...] = (
             self.proposals,
@@ -114,20 +118,25 @@ class Dispatcher:
             source.is_over = is_over
         self.large_answers = LargeAnswers(self)
         self._advance_scheduled = False
-        self._turn_at = 0.0
+        """`_advance` will run after the current loop iteration, and send what was submitted in it."""
+        self._submitted_at = 0.0
         """The time of the first submission in this loop iteration, which saves reading the clock for each."""
         self._hold_timer: asyncio.TimerHandle | None = None
         """Fires when a batch has waited long enough for more requests."""
         self._timer: asyncio.TimerHandle | None = None
-        """Set while a batch is unanswered."""
+        """Runs `_tick`, which resends batches and times out requests. It is set while a batch is
+        unanswered."""
         self._clock_timer: asyncio.TimerHandle | None = None
+        """Runs `_keep_time`."""
         self._busy_at = self.clock()
+        """When a request last waited. The clock ticks less often once that is IDLE_AFTER_SECONDS ago."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._calls: set[asyncio.Future[bytes]] = set()
         """The calls in flight."""
         self._probed: set[MemberId] = set()
         """Members with a status poll in flight."""
         self._leader_confirmed_at = float("-inf")
+        """When the leader last answered, or this gateway's relay named one."""
         self.note: Callable[..., None] = lambda event, **fields: None
         """Writes to the event log."""
         self._stopped = False
@@ -147,7 +156,7 @@ class Dispatcher:
         if by is not None:
             kind, request = command_by(by, kind, request)
         self._schedule_advance()
-        self.proposals.submit(self._turn_at, kind, request, ticket)
+        self.proposals.submit(self._submitted_at, kind, request, ticket)
 
     def submit_read(
         self, kind: ReadKind, request: bytes, ticket: Ticket, by: By | None = None, *, serializable: bool
@@ -159,10 +168,10 @@ class Dispatcher:
         if by is not None:
             kind, request = read_by(by, kind, request)
         self._schedule_advance()
-        reads.submit(self._turn_at, kind, request, ticket)
+        reads.submit(self._submitted_at, kind, request, ticket)
 
     def propose(self, kind: CommandKind, request: bytes, by: By | None = None) -> asyncio.Future[Reply]:
-        """As `submit`. The future fails with `EtcdError`."""
+        """This works like `submit`, but returns a future for the reply. The future fails with `EtcdError`."""
         future: asyncio.Future[Reply] = self._loop.create_future()
         self.submit(kind, request, FutureTicket(future), by)
         return future
@@ -170,7 +179,8 @@ class Dispatcher:
     def read(
         self, kind: ReadKind, request: bytes, by: By | None = None, *, serializable: bool
     ) -> asyncio.Future[Reply]:
-        """As `submit_read`. The future fails with `EtcdError`."""
+        """This works like `submit_read`, but returns a future for the reply. The future fails with
+        `EtcdError`."""
         future: asyncio.Future[Reply] = self._loop.create_future()
         self.submit_read(kind, request, FutureTicket(future), by, serializable=serializable)
         return future
@@ -179,7 +189,7 @@ class Dispatcher:
         """Submit a lease renewal."""
         self._check_running()
         self._schedule_advance()
-        self.keep_alives.submit(self._turn_at, lease, ticket, by)
+        self.keep_alives.submit(self._submitted_at, lease, ticket, by)
 
     def _check_running(self) -> None:
         if self._stopped:
@@ -234,7 +244,8 @@ class Dispatcher:
         return statuses
 
     def silent_hosts(self, answered: Iterable[api.MemberStatus]) -> dict[MemberId, str]:
-        """For the members that have not `answered`, the address of each one's machine if that is silent."""
+        """The address of each member's machine, for the members that have not `answered` and whose whole
+        machine is silent."""
         others = self._links.keys() - {status.member for status in answered}
         return {member: host for member in others if (host := self._links[member].silent_host)}
 
@@ -263,8 +274,8 @@ class Dispatcher:
         """Answer everything that waits with an error and end the background tasks."""
         self._end(error_by_number(STOPPED.number))
         under_way: list[asyncio.Future[Any]] = [*self._tasks, *self._calls]
-        for one in under_way:
-            one.cancel()
+        for future in under_way:
+            future.cancel()
         await asyncio.gather(*under_way, return_exceptions=True)
 
     # --- the loop ---------------------------------------------------------------------------------
@@ -285,7 +296,7 @@ class Dispatcher:
     def _schedule_advance(self) -> None:
         if not self._advance_scheduled:
             self._advance_scheduled = True
-            self._turn_at = self.clock()
+            self._submitted_at = self.clock()
             self._loop.call_soon(self._advance)
 
     def _advance(self) -> None:
@@ -317,13 +328,14 @@ class Dispatcher:
     def _hold(self, seconds: float) -> None:
         """Run `_advance` after this time. An earlier timer is kept: `_advance` then sets the next one."""
         if self._hold_timer is None:
-            self._hold_timer = self._loop.call_later(seconds, self._hold_over)
+            self._hold_timer = self._loop.call_later(seconds, self._end_hold)
 
-    def _hold_over(self) -> None:
+    def _end_hold(self) -> None:
         self._hold_timer = None
         self._advance()
 
     def _tick(self) -> None:
+        """Handle the timeouts of batches, and fail the requests that are overdue."""
         self._timer = None
         now = self.clock()
         try:
@@ -351,6 +363,8 @@ class Dispatcher:
             self._end(error)
 
     def _end(self, error: BaseException) -> None:
+        """Stop, and fail all waiting requests. Any error but an `EtcdError` is a bug, and goes to
+        `failed`."""
         if self._stopped:
             return
         self._stopped = True
@@ -384,20 +398,22 @@ class Dispatcher:
         if answer.cancelled():
             return
         try:
-            self._take(send, answer.result())
+            self._on_reply(send, answer.result())
         except MemberUnreachableError:
             self._unreachable(send)
         except Exception as error:  # a callback's exception would only be logged by the loop
             self._end(error)
 
-    def _take(self, send: Send, data: bytes) -> None:
+    def _on_reply(self, send: Send, data: bytes) -> None:
+        """Decode a member's reply and pass it on. The answer to a checked read is passed on only when both
+        the leader's reply and the followers' terms have arrived."""
         if send.type is BatchType.PROPOSE:
-            self._proposed(send, api.decode_propose_reply(data))
+            self._on_propose_reply(send, api.decode_propose_reply(data))
         elif send.type is BatchType.KEEP_ALIVE:
-            self._kept_alive(send, api.decode_keep_alive_reply(data))
+            self._on_keep_alive_reply(send, api.decode_keep_alive_reply(data))
         elif send.kind is Kind.TERM:
             if checked := self.router.checked_term(self.clock(), send, api.decode_term(data)):
-                self._read(*checked)
+                self._on_read_reply(*checked)
         else:
             reply = api.decode_read_reply(data)
             if (
@@ -405,14 +421,14 @@ class Dispatcher:
                 or reply.outcome is not api.Outcome.ANSWERED
                 or self.router.checked_reply(self.clock(), send, reply)
             ):
-                self._read(send, reply)
+                self._on_read_reply(send, reply)
         self._schedule_advance()
 
     def _unreachable(self, send: Send) -> None:
         self.router.unreachable(self.clock(), send)
         self._schedule_advance()
 
-    def _proposed(self, send: Send, reply: api.ProposeReply) -> None:
+    def _on_propose_reply(self, send: Send, reply: api.ProposeReply) -> None:
         if reply.outcome is api.Outcome.ANSWERED:
             assert reply.answer is not None, "ANSWERED without an answer"
             self._leader_answered(send, reply.load)
@@ -422,13 +438,13 @@ class Dispatcher:
         else:
             self._not_answered(send, reply)
 
-    def _read(self, send: Send, reply: api.ReadReply) -> None:
+    def _on_read_reply(self, send: Send, reply: api.ReadReply) -> None:
         if reply.outcome is api.Outcome.ANSWERED:
             if send.type is BatchType.READ_LINEARIZABLE:
                 self._leader_answered(send, reply.load)
             elif self.router.behind(self.clock(), send, min(filter(None, reply.revisions), default=0)):
                 return
-            reads = next((one for one in self.reads.values() if one.is_asking(send.batch_id)), None)
+            reads = next((queue for queue in self.reads.values() if queue.is_asking(send.batch_id)), None)
             if reads is None:
                 return
             self._log_if_slow(send, reads.oldest(send.batch_id), reply.stages)
@@ -436,7 +452,7 @@ class Dispatcher:
         else:
             self._not_answered(send, reply)
 
-    def _kept_alive(self, send: Send, reply: api.KeepAliveReply) -> None:
+    def _on_keep_alive_reply(self, send: Send, reply: api.KeepAliveReply) -> None:
         if reply.outcome is api.Outcome.ANSWERED:
             self._leader_answered(send, reply.load)
             self._complete(self.keep_alives.answered(self.clock(), send.batch_id, reply))
@@ -465,18 +481,20 @@ class Dispatcher:
         self._leader_confirmed_at = self.clock()
 
     def _complete(self, results: list[Result]) -> None:
-        for one in results:
-            self.router.returned(one.revision)
-            ticket: Ticket = one.ticket
-            one.ticket = None  # the ticket may keep the reply, which would make a cycle
-            if one.held is not None:
-                self.large_answers.fetch(ticket, one, one.held)
+        """Give each result to its ticket. If the member still holds the answer because it is large, fetch it
+        first."""
+        for result in results:
+            self.router.returned(result.revision)
+            ticket: Ticket = result.ticket
+            result.ticket = None  # the ticket may keep the reply, which would make a cycle
+            if result.held is not None:
+                self.large_answers.fetch(ticket, result, result.held)
             elif ticket.is_over():
                 continue  # its client left
-            elif one.error is None:
-                ticket.answered(one)
+            elif result.error is None:
+                ticket.answered(result)
             else:
-                ticket.failed(one.error)
+                ticket.failed(result.error)
 
     # --- status polls -----------------------------------------------------------------------------
 
@@ -488,7 +506,8 @@ class Dispatcher:
                 self.start(self._probe(member))
 
     async def _probe(self, member: MemberId) -> None:
-        """A member gets no second poll before it has answered the first, and `pause_after_poll` is over."""
+        """Poll one member's status. It gets no second poll before it has answered and `pause_after_poll` is
+        over."""
         began = self.clock()
         if await self.status_of(member, RESEND_SECONDS, self.router.probe_request(began)) is not None:
             self._schedule_advance()

@@ -1,7 +1,7 @@
 # etcray: compiled
 """etcdserverpb.KV: reads, writes, transactions, compaction. Also etcraypb.Counter and etcraypb.Limiter.
 
-Requests are decoded once here, to be checked; what travels on are the client's own bytes. Everything
+Each request is validated here, and then the client's own bytes are passed on unchanged. Everything
 that must look at the store is decided by the state machine, in log order.
 """
 
@@ -24,7 +24,7 @@ from etcray_storage.proto.limiter_pb2 import AdmitRequest
 from etcray_storage.protocol import wire
 from etcray_storage.protocol.commands import CommandKind, ReadKind
 
-# A member of an enum is looked up anew each time, even if compiled.
+# These constants save a lookup of the enum's member for each request, which even compiled code would do.
 _KEY: Final = ReadKind.KEY
 _PUT: Final = CommandKind.PUT
 _TXN: Final = CommandKind.TXN
@@ -40,6 +40,7 @@ class KvService:
         self.range = awaited(self._range)
         self.txn = awaited(self._txn)
         self.delete_range = awaited(self._delete_range)
+        """These three handlers are coroutines, for other parts of the gateway that read and write keys."""
 
     def register(self, router: Router) -> None:
         router.direct("/etcdserverpb.KV/Range", self._range)
@@ -52,8 +53,10 @@ class KvService:
         router.direct("/etcraypb.Limiter/Admit", self._admit)
 
     def _range(self, request: bytes, answer: Responder) -> None:
+        """A read of one key without options is recognized in its bytes, and is not decoded."""
         key_end = wire.plain_get(request)
         if key_end:
+            # The only field that can follow the key here is `serializable`.
             self._read(_KEY, request, answer, serializable=key_end != len(request))
             return
         if (operation := plain.read_range(request)) is not None:
@@ -64,7 +67,7 @@ class KvService:
         self._read(ReadKind.RANGE, request, answer, serializable=message.serializable)
 
     def _put(self, request: bytes, answer: Responder) -> None:
-        if not wire.plain_put(request):  # which has nothing that could be wrong
+        if not wire.plain_put(request):  # a put of only a key and a value is always valid
             validate.check_put(parse_message(rpc.PutRequest, request))
         self._propose(_PUT, request, answer)
 
@@ -108,8 +111,8 @@ class KvService:
         return self._context.answer(reply)
 
     def _read(self, kind: ReadKind, request: bytes, answer: Responder, *, serializable: bool) -> None:
-        waiting = ResponseTicket(self._context, answer)
-        self._dispatcher.submit_read(kind, request, waiting, answer.by(), serializable=serializable)
+        ticket = ResponseTicket(self._context, answer)
+        self._dispatcher.submit_read(kind, request, ticket, answer.by(), serializable=serializable)
 
     def _propose(self, kind: CommandKind, request: bytes, answer: Responder) -> None:
         check_size(request)

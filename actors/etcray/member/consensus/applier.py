@@ -75,6 +75,8 @@ class BatchWaiter(Waiter[BatchAnswer]):
 
 @final
 class _Committed:
+    """The committed entries of one `Ready`, with their total size and the time at which they were queued."""
+
     __slots__ = ("at", "bytes", "entries")
 
     def __init__(self, entries: Sequence[Entry], at: float) -> None:
@@ -112,6 +114,7 @@ class Applier:
         self._on_slow = on_slow
         self._throttle = throttle
         self.state = threading.Lock()
+        """Guards the state machine. It is held for one whole entry, or for a batch of reads."""
         self.values = Values(lambda: self.machine, self.state, on_failure)
         self._queue_lock = threading.Lock()
         """Guards the queue and the waiters."""
@@ -120,12 +123,18 @@ class Applier:
         """Entries that are committed and durable, but not yet applied. The core bounds them: by
         UNCOMMITTED_BYTES_MAX on the leader, and by the append window on a follower."""
         self._queued_bytes = 0
+        """The size of the queued entries. It decides whether to apply inline, and whether to pause for
+        more."""
         self._answers: dict[BatchId, list[BatchWaiter]] = {}
+        """The calls that wait for each batch's answers. A batch that was resent may have several."""
         self._applied_waiters: list[tuple[Index, int, Waiter[bool]]] = []
+        """A heap of the callers that wait for an index to be applied: (index, waiter number, waiter)."""
         self._waiter_number = 0
+        """Orders the heap's waiters that have the same index."""
         self._apply_lock = threading.Lock()
-        """Held by the one thread that takes entries from the queue and applies them."""
+        """The one thread that takes entries from the queue and applies them holds this lock."""
         self.work = Work(Activity.APPLY, lambda: bool(self._queue) or self._apply_lock.locked())
+        """Shows the watchdog whether applying makes progress."""
         self._is_pausing = False
         """The thread is batching entries, and is woken only by a waiter or a large queue."""
         self._closed = False
@@ -177,7 +186,8 @@ class Applier:
         return waiter
 
     def forget(self, batch: BatchId, waiter: BatchWaiter) -> None:
-        """Abort a waiter, unless it is resolved, since its batch may never be applied."""
+        """Give up a waiter whose batch may never be applied. Does nothing if the waiter already has its
+        answer."""
         with self._queue_lock:
             waiting = self._answers.get(batch)
             if waiting is None or waiter not in waiting:
@@ -211,9 +221,10 @@ class Applier:
         requests: Sequence[bytes],
         references: bool = False,
     ) -> list[Answer]:
-        """Answer reads in order, each from one state. One that needs rows is interrupted, its rows are loaded
-        without the lock, and it is tried again: applying never waits for SQL. With `references`, bodies may
-        be marked instead, for `values` to complete."""
+        """Answer reads in order, each from one consistent state. A read that needs rows from the tables is
+        interrupted, its rows are loaded without the lock, and it is tried again: applying never waits for
+        SQL. With `references`, a body may hold references in place of values, which `values` fills in
+        later."""
         answers: list[Answer] = []
         loaded = FetchedRows(0)
         room = INLINE_BYTES
@@ -232,7 +243,7 @@ class Applier:
         return answers
 
     def select(self, kind: int, request: bytes, with_count: bool = True) -> Selection | None:
-        """As `StateMachine.select`; rows are loaded as by `read`."""
+        """Call `StateMachine.select`. Rows from the tables are loaded without the lock, as in `read`."""
         loaded = FetchedRows(0)
         while True:
             try:
@@ -244,7 +255,7 @@ class Applier:
     def read_keys(
         self, requests: Sequence[bytes], references: bool = False
     ) -> tuple[int, list[bytes]] | None:
-        """As `StateMachine.read_keys`, with the revision at which all keys were read."""
+        """Call `StateMachine.read_keys`, and also return the revision at which all keys were read."""
         with self.state:
             bodies = self.machine.read_keys(requests, references)
             return None if bodies is None else (self.machine.revision, bodies)
@@ -287,11 +298,11 @@ class Applier:
             if may_read:
                 self.work.begin()
             # A small entry can write much, with `ignore_value` or by deleting a range.
-            follows_much = self.machine.changes.size > _SMALL_CHANGES_BYTES_MAX
-            if may_read and (follows_much or len(entry.data) > HERE_BYTES_MAX):
+            follows_large_change = self.machine.changes.size > _SMALL_CHANGES_BYTES_MAX
+            if may_read and (follows_large_change or len(entry.data) > HERE_BYTES_MAX):
                 self._throttle()
             missing = self._uncached(entry)
-            if (missing or follows_much) and not may_read:
+            if (missing or follows_large_change) and not may_read:
                 self._put_back(_Committed(committed.entries[place:], committed.at))
                 return False
             self.work.begin()
@@ -337,16 +348,16 @@ class Applier:
     def _apply_all(self, may_read: bool = True) -> bool:
         """Apply the whole queue; the caller holds `_apply_lock`. False if it was empty. After a failed entry
         nothing more is applied, because the state may be half updated."""
-        is_anything = False
+        has_applied = False
         try:
             while not self._closed and self.apply_queued(may_read):
-                is_anything = True
+                has_applied = True
         except BaseException:
             self._closed = True
             raise
         if self.work.thread is not None:
             self.work.end()
-        return is_anything
+        return has_applied
 
     def _end_pause(self) -> None:
         """End the batching pause, because a caller is waiting."""
@@ -354,6 +365,8 @@ class Applier:
             self._wakeup.notify()
 
     def _apply(self, entry: Entry, committed_at: float, fetched: list[bytes] | None) -> None:
+        """Apply one entry, then wake its watchers, proposals and reads. `fetched` has the values that were
+        read from disk for it."""
         begun = time.monotonic()
         with self.state:
             if entry.index <= self.machine.applied_index:
@@ -386,7 +399,7 @@ class Applier:
         self.compactable_index = max(self.compactable_index, entry.index)
         if changes <= EVENTS_FIRST_MAX:
             self.events.notify(only_watches=True)
-        for waiter, _ in resolved:  # a resent copy gets its turn as soon as the first is answered
+        for waiter, _ in resolved:  # first, because a resent copy proceeds once the original is answered
             waiter.is_in_log = True
         for waiter, answer in resolved:
             waiter.resolve(answer)

@@ -72,6 +72,7 @@ TIMER_BUSY_SECONDS: Final = 0.02
 would otherwise wake it."""
 
 MUTEX_WAIT_SECONDS: Final = 0.05
+"""How long `give_way` waits for the mutex before it takes it to be stuck."""
 
 
 class RecordWriter(Protocol):
@@ -113,6 +114,7 @@ class Driver:
         self._raft = raft
         self._writer = writer
         self._hard_state = hard_state
+        """The term, vote and commit index last submitted to the log. Every record repeats them."""
         self._applier = applier
         self._clock = clock
         self._on_snapshot_wanted = on_snapshot_wanted
@@ -125,13 +127,16 @@ class Driver:
         self._unsynced: deque[list[Message]] = deque()
         """For each record being written, oldest first, the messages to send once it is durable."""
         self.writing = Work(Activity.LOG, self._unsynced.__len__)
+        """Shows the watchdog whether the log's writes make progress."""
         self.ticking = Work(Activity.RAFT)
+        """Shows the watchdog whether the timer makes progress."""
         self.is_log_stalled = False
-        """The watchdog sets this."""
+        """The watchdog sets this while a write to the log hangs. The member does not campaign meanwhile."""
         self._reads: dict[int, ReadWaiter] = {}
         """Reads by their ReadIndex token, until the core confirms or loses them."""
         self.soft_state = SoftState(role=Role.FOLLOWER, leader=NOBODY, term=hard_state.term)
-        """Replaced as a whole, so it may be read without the mutex."""
+        """The current role, leader and term. It is replaced as a whole, so it may be read without the
+        mutex."""
         self.leader_changes = 0
         """How often this member saw a new leader."""
         self._transitions: list[Waiter[bool]] = []
@@ -139,14 +144,16 @@ class Driver:
         self._membership_index = Index(0)
         """The index of the core's membership. A report about an earlier entry is stale."""
         self._retired = False
+        """This member was removed or closed, and takes no more part in consensus."""
         self._closed = False
+        """`close` has begun: the timer ends, and `fail` ignores errors."""
         self._timer = threading.Thread(target=self._run_timer, name="raft-timer", daemon=True)
         self._timer_pause_max = math.inf
         self._on_pause: Callable[[float], None]
         self._timer_due = -math.inf
         """When the timer wakes up next; minus infinity if there is no timer to wake."""
         self._wake_timer = timers.Event()
-        """Set when a deadline has moved to before `_timer_due`."""
+        """This event is set when a deadline has moved to before `_timer_due`."""
 
     def begin(self) -> None:
         """Start taking part in consensus. Entries that are already known to be committed are
@@ -249,7 +256,7 @@ class Driver:
             self._perform(inline=inline)
 
     def want_commit(self, seconds: float) -> None:
-        """As `Raft.want_commit`, for this long."""
+        """For this long, ask the leader to report each commit without waiting for the next heartbeat."""
         with self._mutex:
             self._raft.want_commit(self._clock() + seconds)
 
@@ -261,7 +268,8 @@ class Driver:
         return waiter
 
     def read_index_for(self, waiters: Sequence[ReadWaiter], reader: MemberId = NOBODY) -> None:
-        """As `read_index`, with one round for all these waiters. NotLeaderError has no effect on them."""
+        """This works like `read_index`, with one round for all these waiters. If it raises NotLeaderError,
+        none of them is registered or resolved."""
         with self._mutex:
             if self._retired:
                 raise NotLeaderError(NOBODY)
@@ -273,7 +281,8 @@ class Driver:
     def checked_read_index(
         self, term: Term, followers: tuple[MemberId, ...], reader: MemberId = NOBODY
     ) -> ReadWaiter:
-        """As `read_index`, without a round if the caller's check of these followers replaces it."""
+        """This works like `read_index`, but needs no round if the caller's check of these followers' terms
+        confirms the leader: see `Raft.checked_read_index`."""
         with self._mutex:
             if self._retired:
                 raise NotLeaderError(NOBODY)
@@ -309,8 +318,8 @@ class Driver:
         return waiter
 
     def give_way(self, why: str, fit: Collection[MemberId]) -> bool:
-        """As `Raft.give_way`. Does nothing if the mutex is stuck: this member then sends nothing, and the
-        others elect a leader."""
+        """Begin to hand over the leadership: see `Raft.give_way`. Does nothing if the mutex is stuck: this
+        member then sends nothing, and the others elect a leader."""
         if not self._mutex.acquire(MUTEX_WAIT_SECONDS):
             return False
         try:
@@ -364,6 +373,8 @@ class Driver:
             self._writer.wake()
 
     def _log_is_reset(self, meta: SnapshotMeta) -> None:
+        """The log writer calls this once the reset is durable. Tell the core, and send the messages that
+        waited."""
         with self._mutex:
             promises = self._unsynced.popleft()
             self._membership_index = meta.index

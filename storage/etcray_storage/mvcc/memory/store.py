@@ -63,31 +63,41 @@ class Store:
         self.revision: i64 = FIRST_REVISION
         """The revision of the last completed change."""
         self.compact_revision: i64 = NEVER_COMPACTED
+        """The oldest revision that can be read."""
         self.tables: Final = reader
+        """Reads the rows that `take_pending` has handed out."""
         self.loaded: ValueReader | None = None
         """The preloaded rows of the current read, if it must not access the tables."""
         self.puts: i64 = 0
-        """The number of puts by this instance, for metrics; `deletes` counts deletions."""
+        """The number of puts by this instance, for metrics."""
         self.deletes: i64 = 0
+        """The number of its deletions, for metrics. A range counts once."""
         self.author = ""
         """The user who makes the next changes; empty for the cluster itself and for anonymous clients."""
         self.is_expiring = False
         """The deletions that follow are those of an expired lease."""
         self._oldest_read: int = _NO_READ
+        """The oldest revision that a read has named since `take_oldest_read`."""
         self._sub: i64 = 0
-        """How many changes were made since `begin`."""
+        """How many keys the open change has written or deleted, which is the next sub revision."""
         self._time_ms: i64 = 0
+        """The time of the open change, which its rows store."""
         self._writer = BytesWriter()
+        """A buffer that is reused to encode each pair."""
         self._pending = RowWriter()
+        """The rows that have not been handed to the tables yet."""
         self._taken_revision: i64 = FIRST_REVISION
         """The rows up to here are handed to the tables; those that follow are pending."""
         self._changes = ChangeWriter()
         """The changes since `end_entry`, so its size is bounded by what one entry can change."""
         self._recent = RecentChanges(RECENT_BYTES)
+        """The changes of the last entries, from which reads of recent revisions take replaced values."""
         self.freeable = Freeable()
+        """How much a compaction would free."""
         self.current_bytes: i64 = 0
         """About what the keys that exist now count towards the quota."""
         self.queues = QueueUse()
+        """The space that queues use."""
         self.used: dict[bytes, int] = {}
         """The bytes of the pairs under each prefix with a quota. `Quotas` adds the prefixes; every change
         updates them."""
@@ -112,11 +122,12 @@ class Store:
         return revision
 
     def note_read(self, revision: int) -> None:
-        """A client may go on reading at this revision."""
+        """Record that a client may go on reading at this revision, for `take_oldest_read`."""
         self._oldest_read = min(self._oldest_read, revision)
 
     def take_oldest_read(self) -> int:
-        """The oldest revision that a read has asked for since the last call; beyond all if none has."""
+        """The oldest revision that a read has asked for since the last call. If none has, a number above
+        every revision."""
         oldest, self._oldest_read = self._oldest_read, _NO_READ
         return oldest
 
@@ -295,7 +306,7 @@ class Store:
     ) -> None:
         self.puts += 1
         previous = self.index.pair(key) if known is None else known.key_value
-        create, version = _life(previous, main)
+        create, version = _create_and_version(previous, main)
         pair = wire.write_key_value(self._writer, key, create, main, version, value, lease)
         self.index.put(key, pair, main, lease, known)
         self._pending.add(main, sub, key, value, create, version, lease, self._time_ms, self.author)
@@ -317,6 +328,8 @@ class Store:
         return len(ended)
 
     def _changed(self, main: i64, sub: i64, key: bytes, pair: bytes, previous: bytes) -> None:
+        """Tell the entry's changes, the cache and the counts of space that `pair` has replaced `previous`.
+        `pair` is empty for a deletion, and `previous` for a new key."""
         self._changes.add(main, sub, self._time_ms, key, pair, previous, self.author)
         self.cache.changed(key, previous, pair)
         before = pairs.size(previous)
@@ -345,7 +358,7 @@ class Store:
         return changes
 
     def compact(self, revision: int) -> None:
-        """Make everything below `revision` unreadable, at once; memory follows in `trim`."""
+        """Make everything below `revision` unreadable at once. `trim` frees its memory later."""
         if revision <= self.compact_revision:
             raise error_by_number(errors.COMPACTED.number)
         if revision > self.revision:
@@ -430,7 +443,7 @@ def missing_rows(points: list[Point]) -> StorageCorruptError:
     )
 
 
-def _life(previous: bytes, main: i64) -> tuple[i64, i64]:
+def _create_and_version(previous: bytes, main: i64) -> tuple[i64, i64]:
     """The create revision and version of the pair that replaces `previous` at revision `main`."""
     if previous:
         return pairs.create_revision(previous), pairs.version(previous) + 1
