@@ -153,6 +153,22 @@ class State:
         self.wants_commit_until = 0.0
         """Until this time, this follower's acknowledgements ask the leader to report each commit promptly."""
 
+        self._init_effects(hard_state)
+
+        self.timed_out_at = -inf
+        """When this member last gave up on a silent leader, or as the leader on a silent quorum. A second
+        timeout soon after it starts the backoff."""
+        self.backoff_until = -inf
+        """Until this time, a leader or its quorum may be silent BACKOFF_FACTOR times as long."""
+        self.election_timeout = 0.0
+        """A random duration between one and two `election_s`. Each message from the leader restarts it."""
+        self.election_deadline = 0.0
+        """When this member forgets the leader and, if it may, starts a pre-vote. A leader does not use it."""
+        self.draw_election_timeout()
+        self.adopt(membership)
+
+    def _init_effects(self, hard_state: HardState) -> None:
+        """The fields that collect effects for the next `Ready`."""
         self.handed_hard_state = hard_state
         """The term, vote and commit index in the last record for the log. A new term or vote needs a new
         record."""
@@ -175,18 +191,6 @@ class State:
         """Decisions such as votes and changes of role, for the event log."""
         self.reported: tuple[Role, Term, MemberId] = (self.role, self.term, self.leader)
         """The role, term and leader of the last ROLE event. A difference from them causes the next one."""
-
-        self.timed_out_at = -inf
-        """When this member last gave up on a silent leader, or as the leader on a silent quorum. A second
-        timeout soon after it starts the backoff."""
-        self.backoff_until = -inf
-        """Until this time, a leader or its quorum may be silent BACKOFF_FACTOR times as long."""
-        self.election_timeout = 0.0
-        """A random duration between one and two `election_s`. Each message from the leader restarts it."""
-        self.election_deadline = 0.0
-        """When this member forgets the leader and, if it may, starts a pre-vote. A leader does not use it."""
-        self.draw_election_timeout()
-        self.adopt(membership)
 
     # --- membership -----------------------------------------------------------------------
 
