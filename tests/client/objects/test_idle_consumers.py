@@ -1,4 +1,4 @@
-"""Idle consumers cost an item no request, and absent ones delay it only briefly."""
+"""Idle consumers cost an item no request and no event, and absent ones delay it only briefly."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -9,7 +9,13 @@ from etcray.client.core import calls, steps
 from etcray.client.core.steps import Pause
 from etcray.client.objects import queue_calls, queue_consumer, queue_turns
 from etcray.client.objects.queue_items import Layout, name_in, new_item, stamp
-from etcray.client.objects.queue_turns import DELAY_SECONDS_MAX
+from etcray.client.objects.queue_turns import (
+    CLAIMS_BEFORE_REST,
+    DELAY_SECONDS_MAX,
+    FAN_OUT,
+    SCOUTS_MAX,
+    SHORT_RESTS_SECONDS,
+)
 from tests.client.objects.interleaving import World
 from tests.suites import seeds
 from tests.waiting import wait_for
@@ -54,6 +60,20 @@ class Crew:
         assert attempt == 1
         return at - due_at, number
 
+    def calm_down(self):
+        """Submit lone items until the line rests. Returns their winner."""
+        for _ in range(CLAIMS_BEFORE_REST + 1):
+            _, winner = yield from self.submit()
+        yield Pause(0.002 * self.size)
+        return winner
+
+    def line(self, winner):
+        names = [pair for pair in self.world.state.values() if pair.key.startswith(self.layout.consumers)]
+        numbers = {
+            b"%x" % lease.id: number for number, one in enumerate(self.workers) for lease in one.leases
+        }
+        return [n for name in sorted(name_in(pair.key) for pair in names) if (n := numbers[name]) != winner]
+
     def run(self, scenario):
         def whole():
             for number in range(self.size):
@@ -69,9 +89,10 @@ class Crew:
 
 
 @pytest.mark.parametrize("size", [1, 2, 50])
-def test_the_requests_for_a_task_do_not_grow_with_the_idle_workers(local, size, monkeypatch):
+def test_workers_that_stand_by_cost_a_task_no_request(local, size, monkeypatch):
     monkeypatch.setattr(queue_consumer, "IDLE_SECONDS", TTL)
     monkeypatch.setattr(queue_consumer, "MAINTENANCE_SECONDS", TTL)
+    monkeypatch.setattr(queue_turns, "CLAIMS_BEFORE_REST", TTL)
     crew = Crew(local, 0, size)
 
     def requests_for(**options):
@@ -90,8 +111,83 @@ def test_the_requests_for_a_task_do_not_grow_with_the_idle_workers(local, size, 
     crew.run(scenario())
 
 
+@pytest.mark.parametrize(("size", "events"), [(1, 1), (2, 1 + 4), (50, 1 + 4)])
+def test_the_events_for_a_task_do_not_grow_with_the_idle_workers(local, size, events, monkeypatch):
+    """The winner is sent the put. The first in the line is also sent the claim's two and the deletion."""
+    monkeypatch.setattr(queue_consumer, "IDLE_SECONDS", TTL)
+    monkeypatch.setattr(queue_consumer, "MAINTENANCE_SECONDS", TTL)
+    monkeypatch.setattr(queue_turns, "SHORT_RESTS_SECONDS", (TTL,) * 3)
+    crew = Crew(local, 0, size)
+    world = crew.world
+
+    def scenario():
+        yield from crew.calm_down()
+        events_before, requests_before = world.events_sent, world.requests
+        for _ in range(5):
+            yield from crew.submit()
+        assert world.events_sent - events_before == 5 * events
+        assert world.requests - requests_before <= 5 * 3 + 1  # the winner reads once a second
+        for _ in range(min(size, 5)):
+            requests_before = world.requests
+            waited, _ = yield from crew.submit(TTL)
+            assert waited < PROMPT_SECONDS
+            assert world.requests - requests_before <= 2 + SCOUTS_MAX * FAN_OUT  # those that wake read
+
+    crew.run(scenario())
+
+
+def test_short_rests_end_with_the_last_item(local, monkeypatch):
+    monkeypatch.setattr(queue_consumer, "IDLE_SECONDS", TTL)
+    crew = Crew(local, 0, 8)
+
+    def scenario():
+        yield from crew.calm_down()
+        yield Pause(max(SHORT_RESTS_SECONDS) + 1)
+        before = crew.world.requests
+        yield Pause(60)
+        assert crew.world.requests == before
+
+    crew.run(scenario())
+
+
 @pytest.mark.parametrize("seed", seeds(2, long=25))
-def test_workers_that_are_dead_paused_or_busy_delay_an_item_only_briefly(local, seed):
+def test_workers_that_rest_wake_as_they_are_needed(local, seed, monkeypatch):
+    """No rest ends by itself. The items come in bursts of any size, until every worker is busy."""
+    monkeypatch.setattr(queue_consumer, "IDLE_SECONDS", TTL)
+    monkeypatch.setattr(queue_turns, "SHORT_RESTS_SECONDS", (TTL,) * 3)
+    crew = Crew(local, seed, 24)
+
+    def scenario():
+        idle = crew.size
+        while idle:
+            yield from crew.calm_down()
+            count = crew.world.random.randint(1, idle) if seed else idle
+            waited, _ = yield from crew.submit(TTL, count=count)
+            assert waited < DELAY_SECONDS_MAX + PROMPT_SECONDS + 0.01 * count
+            idle -= count
+
+    crew.run(scenario())
+
+
+@pytest.mark.parametrize(("absent", "seconds"), [(0, 0.05), (1, 0.25), (2, 1), (3, 4), (6, 5)])
+def test_a_rest_ends_although_the_winner_and_the_front_of_the_line_are_absent(local, absent, seconds):
+    crew = Crew(local, absent, 8)
+
+    def scenario():
+        winner = yield from crew.calm_down()
+        for number in (winner, *crew.line(winner)[:absent]):
+            crew.world.processes.remove(crew.workers[number])
+        waited, _ = yield from crew.submit()
+        assert waited < seconds + PROMPT_SECONDS
+
+    crew.run(scenario())
+
+
+@pytest.mark.parametrize("seed", seeds(2, long=25))
+def test_workers_that_are_dead_paused_or_busy_delay_those_that_stand_by_only_briefly(
+    local, seed, monkeypatch
+):
+    monkeypatch.setattr(queue_turns, "CLAIMS_BEFORE_REST", TTL)
     crew = Crew(local, seed, [24, 5][seed % 2])
     world, draw = crew.world, crew.world.random
 
@@ -119,8 +215,8 @@ def test_workers_that_are_dead_paused_or_busy_delay_an_item_only_briefly(local, 
 def test_a_turn_grows_with_the_time_of_a_request(read_seconds, delay):
     context, layout = World(None, 0).context(), Layout(b"q/")
     pairs = [KeyValue(key, b"", 1, 1, 1, 0) for key in (layout.consumers + b"b", layout.ready + b"item")]
-    view = queue_turns.View(context, layout, queue_turns.Winner(b"b", 1), pairs, -read_seconds, TTL)
-    assert view.seconds_to_turn(b"a") == pytest.approx(delay)
+    view = queue_turns.View(context, layout, queue_turns.Winner(b"b", 1), b"a", pairs, -read_seconds, TTL)
+    assert view.seconds_to_turn() == pytest.approx(delay)
 
 
 def test_a_burst_starts_on_as_many_workers_at_once(local):

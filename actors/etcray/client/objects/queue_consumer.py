@@ -248,12 +248,17 @@ class Consumer:
         return [arrived[key] for key in sorted(arrived)]
 
     def _stand_by(self, context: Context, view: View, revision: int, seconds: float) -> Steps[list[KeyValue]]:
-        holder, layout = self._current_holder(context), self._layout
-        turn = partial(view.seconds_to_turn, holder.name if holder else b"")
-        yield Wait(
-            layout.active, prefix_end(layout.scheduled), revision, seconds, view.note, seconds_left=turn
-        )
+        def seconds_left() -> float:
+            return 0.0 if view.rest else view.seconds_to_turn()
+
+        until, end = context.clock() + seconds, prefix_end(self._layout.scheduled)
+        if not view.rest:
+            yield Wait(self._layout.active, end, revision, seconds, view.note, seconds_left=seconds_left)
         self._read_at, self._winner = context.clock(), view.winner
+        if (rest := view.rest) and (left := min(rest.seconds, until - context.clock())) > 0:
+            revision = max(revision, view.revision)
+            if (yield Wait(rest.key, rest.range_end, revision, left, lambda event: not event.is_delete)):
+                self._winner = view.winner._replace(claims_without_scouts=0)
         self.rewind()  # only the view knows of the delayed items that have come
         return view.ready
 
@@ -307,14 +312,16 @@ class Consumer:
         emptied, self._emptied = self._emptied, None
         holder, winner = self._current_holder(context), self._winner
         if may_idle and winner is not None and holder is not None and not holder.may_hold_items:
-            return (yield from self._read_head(context, limit, winner))
+            return (yield from self._read_head(context, limit, winner, holder.name))
         is_fresh = context.clock() < min(self._read_at + EMPTIED_SECONDS, self._maintain_at)
         if emptied is not None and is_fresh and (demand.is_single or (may_idle and self._policy.is_shared)):
             return _Head(emptied, self._maintain_at)
         return (yield from self._read_head(context, limit, None))
 
-    def _read_head(self, context: Context, limit: int, winner: Winner | None) -> Steps[_Head]:
-        """With a `winner`, the consumer stands by, and needs keys where others need only their number."""
+    def _read_head(
+        self, context: Context, limit: int, winner: Winner | None, own: bytes = b""
+    ) -> Steps[_Head]:
+        """With a `winner`, the consumer named `own` stands by, and needs keys where others need a count."""
         layout = self._layout
         survey = (
             partial(Range, keys_only=True, limit=VIEW_KEYS_MAX) if winner else partial(Range, count_only=True)
@@ -356,7 +363,7 @@ class Consumer:
                 must_poll = has_work or any(found.count > len(found.kvs) for found in (active, later))
                 wake_at = self._maintain_at if must_poll else context.clock() + IDLE_SECONDS
                 view = winner and View(
-                    context, layout, winner, (*consumers, *active, *later), asked_at, wake_at
+                    context, layout, winner, own, (*consumers, *active, *later), asked_at, wake_at
                 )
                 return _Head(page, wake_at, active.count, view)
 
@@ -509,7 +516,8 @@ class Consumer:
             is_known = True
         finally:
             holder.forget(mine, is_settled=is_known)
-        self._winner = None if deliveries else Winner(b"", claims[0][0].mod_revision)
+        unknown = (self._winner or Winner(b"", 0))._replace(name=b"", revision=claims[0][0].mod_revision)
+        self._winner = None if deliveries else unknown
         has_collided = is_fresh and not all(won[:limit])
         self._spread = min(self._spread * 2, SPREAD_MAX) if has_collided else max(self._spread * 0.8, 1.0)
         return [] if holder.state in (State.CLOSED, State.RELEASING) else deliveries
