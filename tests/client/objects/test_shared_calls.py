@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import random
 import threading
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -74,6 +75,44 @@ def test_tasks_share_requests_through_any_handle(kv):
 
     run(kv, program)
     assert {pair.version for pair in kv.get_prefix("/d/")} == {5}
+
+
+@pytest.mark.parametrize("seed", seeds(3, long=30))
+def test_a_few_writes_of_the_same_keys_join_the_next_batch(local, seed):
+    rng = random.Random(seed)
+    keys = [str(number) for number in range(rng.randint(32, 56))]
+    keys += rng.sample(keys, rng.randint(2, 4))
+    rng.shuffle(keys)
+
+    async def program(client):
+        entries, sent = client.dict("/d/"), requests_of(client)
+        await asyncio.gather(*(entries.set(key, 1) for key in ["alone", *keys]))
+        assert len(sent) == 3
+        sent.clear()
+        await asyncio.gather(*(client.dict("/e/").set("one", number) for number in range(20)))
+        assert len(sent) == 20
+
+    run(local, program)
+    versions = {pair.key_text.removeprefix("/d/"): pair.version for pair in local.get_prefix("/d/")}
+    assert versions == Counter(["alone", *keys])
+    assert local.get("/e/one").version == 20
+
+
+def test_a_write_that_is_cancelled_while_it_awaits_the_next_batch_is_never_sent(local):
+    async def program(client):
+        async def cancel_the_last(call, send):
+            if asyncio.current_task() not in tasks:
+                tasks[-1].cancel()
+            return await send(call)
+
+        entries = client.dict("/d/")
+        intercept(client, cancel_the_last)
+        tasks = [asyncio.create_task(entries.set(key, n)) for n, key in enumerate("abcdefghijb")]
+        await asyncio.wait(tasks)
+        await until(lambda: not any(line.is_busy for line in client._batchers.values()))
+        assert await entries.get("b") == 1
+
+    run(local, program)
 
 
 def test_a_lone_call_starts_no_task_even_right_after_a_batch(local):

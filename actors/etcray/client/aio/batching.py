@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from _thread import allocate_lock
 from collections import deque
-from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import partial
@@ -41,9 +41,14 @@ GATHER_SECONDS: Final = 0.002
 come back one by one, and the first would otherwise get a request of its own."""
 RESUME_SECONDS_MAX: Final = 0.002
 """The runner waits at most this long for the callers of a batch to wake up."""
+CALLERS_PER_STAYING: Final = 8
+"""At most one of so many callers waits for the next batch because of its key. Among many callers a few keys
+meet by chance, and their own requests would slow all others. Few callers are faster with their own."""
 
 
 class _Waiter(Generic[T]):
+    __slots__ = ("_taken", "error", "is_overdue", "outcome", "resumed", "signal")
+
     def __init__(self) -> None:
         self.signal = AsyncSignal()
         self.is_overdue = False
@@ -54,7 +59,7 @@ class _Waiter(Generic[T]):
         self._taken = allocate_lock()
 
     def take(self) -> bool:
-        return self._taken.acquire(blocking=False)
+        return self._taken.acquire(False)
 
     def answer(self, outcome: T | None, error: BaseException | None = None) -> None:
         self.outcome = outcome
@@ -150,29 +155,38 @@ class _Line:
             if not batch.parts[-1].has_left:
                 await resumed.wait(RESUME_SECONDS_MAX)
 
-    def _take_line(self) -> Iterator[tuple[Part[Any], _Waiter[Any]]]:
+    def _empty_line(self) -> list[tuple[Part[Any], _Waiter[Any]]]:
+        entries = []
         with suppress(IndexError):  # a failing batch has emptied it
             for _ in range(len(self._line)):
-                part, waiter = self._line.popleft()
-                if waiter.take():
-                    yield part, waiter
+                entries.append(self._line.popleft())
+        return entries
 
     def _take_batches(self) -> list[tuple[Batch, list[_Waiter[Any]]]]:
-        batches: list[tuple[Batch, list[_Waiter[Any]]]] = []
-        for part, waiter in self._take_line():
-            if not batches or not batches[-1][0].has_room(part):
+        """Of the further writers of a key, one may stay in the line for the next batch. The others go alone,
+        because batch after batch they would take a round trip each."""
+        batches: list[tuple[Batch, list[_Waiter[Any]]]] = [(Batch(), [])]
+        entries, staying = self._empty_line(), {}
+        for part, waiter in entries:
+            if not batches[-1][0].has_room(part):
                 batches.append((Batch(), []))
             batch, waiters = batches[-1]
-            if batch.add(part):
-                waiters.append(waiter)
-            else:  # batch after batch, the writers of one key would take a round trip each
+            if not batch.has_key_of(part):
+                if waiter.take():
+                    batch.add(part)
+                    waiters.append(waiter)
+            elif part.key not in staying and len(staying) < len(entries) // CALLERS_PER_STAYING:
+                staying[part.key] = part, waiter
+            elif waiter.take():
                 waiter.answer(ALONE)
-        return batches
+        self._line.extendleft(reversed(staying.values()))
+        return [(batch, waiters) for batch, waiters in batches if waiters]
 
     def _note_failure(self, batch: Batch) -> None:
         self._failing.add(batch)
-        for _, waiter in self._take_line():
-            waiter.answer(ALONE)
+        for _, waiter in self._empty_line():
+            if waiter.take():
+                waiter.answer(ALONE)
 
     async def _send(self, batch: Batch, waiters: list[_Waiter[Any]]) -> None:
         outcomes: Sequence[Any] = [ALONE] * len(waiters)

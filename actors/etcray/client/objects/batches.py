@@ -53,15 +53,14 @@ class Batch:
             and self._operations + part.operations <= GROUPED_ITEMS_MAX
         )
 
-    def add(self, part: Part[Any]) -> bool:
-        """False if the batch has its key already."""
-        if part.key is not None and part.key in self._keys:
-            return False
+    def has_key_of(self, part: Part[Any]) -> bool:
+        return part.key is not None and part.key in self._keys
+
+    def add(self, part: Part[Any]) -> None:
         self.parts.append(part)
         self._keys.add(part.key)
         self._bytes += part.size
         self._operations += part.operations
-        return True
 
 
 @dataclass(frozen=True, slots=True)
