@@ -55,19 +55,32 @@ async def _undo_later(task: asyncio.Task[T], undo: Callable[[T], Coroutine[Any, 
 class AsyncSignal:
     """Wakes one waiter, once."""
 
+    __slots__ = ("_is_set", "_woken")
+
     def __init__(self) -> None:
-        self._event = asyncio.Event()
+        self._is_set = False
+        self._woken: asyncio.Future[None] | None = None
 
     def set(self) -> None:
-        self._event.set()
+        self._is_set = True
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._woken is not None and not self._woken.done():
+            self._woken.set_result(None)
 
     async def wait(self, timeout: float | None = None) -> None:
-        if timeout is None:
-            await self._event.wait()
+        if self._is_set:
             return
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
-                await self._event.wait()
+        loop = asyncio.get_running_loop()
+        self._woken = loop.create_future()
+        timer = None if timeout is None else loop.call_later(timeout, self._wake)
+        try:
+            await self._woken
+        finally:
+            self._woken = None
+            if timer is not None:
+                timer.cancel()
 
 
 class AsyncRunner:

@@ -5,7 +5,7 @@ The two clients differ only in how they wait, so they share these.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
@@ -76,6 +76,22 @@ def get(key: Data, revision: int, serializable: bool) -> PreparedCall[results.Ke
 def _only_pair(answer: bytes) -> results.KeyValue | None:
     pairs = rpc_pb2.RangeResponse.FromString(answer).kvs
     return results.key_value(pairs[0]) if pairs else None
+
+
+def get_many(keys: Iterable[bytes], revision: int) -> PreparedCall[tuple[list[results.KeyValue], int]]:
+    """Returns those of the keys that exist, and the store's revision. The ranges are not nested, because the
+    store would treat that as a write."""
+    request = rpc_pb2.TxnRequest()
+    for key in keys:
+        wanted = request.success.add().request_range
+        wanted.key, wanted.revision = key, revision
+    return _call("KV/Txn", request, rpc_pb2.TxnResponse, _all_pairs, writes=False)
+
+
+def _all_pairs(answer: rpc_pb2.TxnResponse) -> tuple[list[results.KeyValue], int]:
+    ranges = [response.response_range.kvs for response in answer.responses]
+    revision = answer.responses[0].response_range.header.revision
+    return [results.key_value(pairs[0]) for pairs in ranges if pairs], revision
 
 
 def range(key: Data, range_end: Data | None, options: RangeOptions) -> PreparedCall[results.RangeResult]:

@@ -42,7 +42,8 @@ def ttl_ms(ttl: float | None, name: str = "ttl") -> int:
     """0 for no TTL."""
     if ttl is None:
         return 0
-    if isinstance(ttl, bool) or not isinstance(ttl, Real) or not 0 < float(ttl) <= LEASE_TTL_SECONDS_MAX:
+    is_number = type(ttl) in (int, float) or (isinstance(ttl, Real) and not isinstance(ttl, bool))
+    if not is_number or not 0 < float(ttl) <= LEASE_TTL_SECONDS_MAX:
         raise ValueError(f"{name} must be seconds, above 0 and up to {LEASE_TTL_SECONDS_MAX:,}, not {ttl!r}")
     return max(1, round(float(ttl) * 1000))
 

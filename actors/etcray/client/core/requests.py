@@ -127,12 +127,14 @@ class Put(Operation):
     """Writes a key; its result is a `PutResult`."""
 
     def __init__(self, key: Data, value: Data, **options: Unpack[PutOptions]) -> None:
-        super().__init__(rpc_pb2.RequestOp())
-        if options:
-            self.message.request_put.CopyFrom(put_request(key, value, options))
-        else:
-            put = self.message.request_put
+        self.message = rpc_pb2.RequestOp()
+        put = self.message.request_put
+        if not options:
             put.key, put.value = to_bytes(key), to_bytes(value)
+        elif len(options) == 1 and isinstance(lease := options.get("lease"), int):
+            put.key, put.value, put.lease = to_bytes(key), to_bytes(value), lease
+        else:
+            put.CopyFrom(put_request(key, value, options))
 
 
 class Range(Operation):

@@ -228,13 +228,12 @@ def _wanted(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
 
 
 def _listed(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
-    """The ranges are not nested, because the store would treat that as a write."""
     found: list[KeyValue] = []
     revision = 0
     for batch in steps.batches(keys, len, items_max=steps.TXN_OPS_MAX):
-        results = yield from steps.read(context, *(Range(key, revision=revision) for key in batch))
-        found += (pair for result in results for pair in result)
-        revision = revision or results[0].revision
+        pairs, current = yield from steps.send(context, calls.get_many(batch, revision))
+        found += pairs
+        revision = revision or current
     return found
 
 
