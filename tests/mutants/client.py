@@ -141,7 +141,7 @@ MUTANTS = (
     Mutant(
         "many entries are read at several revisions",
         "C4",
-        (Edit("updates._listed", ", revision=revision", ""),),
+        (Edit("updates._listed", "(batch, revision)", "(batch, 0)"),),
         (_VALUES + "many_entries_are_written_together_and_read_at_one_revision",),
     ),
 )
