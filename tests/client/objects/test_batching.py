@@ -7,8 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from etcray.client import AsyncClient, Client, FencedError, NotFoundError, Put, Version
+from etcray.client import AsyncClient, Client, FencedError, NotFoundError, Put, Version, Worker
+from etcray.client.aio import batching
 from etcray.client.objects import queue_consumer
+from etcray.client.workers import cohorts
 from tests.suites import seeds
 from tests.waiting import wait_for
 
@@ -40,15 +42,72 @@ def test_tasks_share_their_puts_gets_and_acks(kv, sent):
         await (await queue.get()).ack()
         sent.clear()
         await asyncio.gather(*(queue._client.queue("q").put(n, id=str(n)) for n in range(60)))
-        assert len(sent) == 2
+        assert len(sent) == 1
         messages = await asyncio.gather(*(queue.get() for _ in range(60)))
         assert len(sent) < 20
         sent.clear()
         await asyncio.gather(*(message.ack(result=message.value) for message in messages))
-        assert len(sent) == 2
+        assert len(sent) == 1
         assert [await queue.result(str(n)) for n in range(60)] == list(range(60))
 
     run(kv, program)
+
+
+def test_the_first_caller_to_come_back_after_a_large_claim_takes_no_watch_of_its_own(kv):
+    def lines(queue):
+        return [one for one in queue._client._batchers.values() if isinstance(one, batching._Gets)]
+
+    async def waiting_gets(queue, count):
+        tasks = [asyncio.create_task(queue.get()) for _ in range(count)]
+        while not any(line._is_waiting() for line in lines(queue)):
+            await asyncio.sleep(0.01)
+        return tasks
+
+    async def program(queue):
+        alone, *waiting = await waiting_gets(queue, 9)
+        alone.cancel()
+        await asyncio.wait([alone])
+        await queue.put_many(range(8), ids=list("abcdefgh"))
+        await queue.ack_many(await asyncio.gather(*waiting))
+        while any(not line._runner._task.done() for line in lines(queue)):
+            await asyncio.sleep(0.01)
+        waiting = await waiting_gets(queue, 8)
+        assert [len(line._line) for line in lines(queue)] == [8]
+        await queue.put_many(range(8))
+        await queue.ack_many(await asyncio.gather(*waiting))
+        assert [await queue.get(0) for _ in range(2)] == [None, None]
+
+    run(kv, program)
+
+
+@pytest.mark.parametrize("seed", seeds(2, long=20))
+def test_a_worker_settles_short_calls_together_in_whatever_order_they_end(kv, monkeypatch, seed):
+    def function(message):
+        together.wait(60)
+        place = order.index(message.value)
+        wait_for(lambda: len(worker._worker._settling) == place)
+
+    rng = random.Random(seed)
+    count = rng.randint(2, 8)
+    order, together, queue = rng.sample(range(count), count), threading.Barrier(count), kv.queue("q")
+    monkeypatch.setattr(cohorts, "SHORT_CALL_SECONDS", 600)
+    ids = queue.put_many(range(count))
+    with (worker := Worker(queue, function, concurrency=count)):
+        assert queue.join(60)
+    assert len({pair.mod_revision for pair in kv.get_prefix(queue._layout.records)}) == 1
+    assert {queue.status(one).state for one in ids} == {"done"}
+
+
+def test_a_long_call_does_not_hold_back_the_results_of_short_ones(kv):
+    def function(message):
+        together.wait(60)
+        return message.value == "short" or finish.wait(60)
+
+    queue, together, finish = kv.queue("q"), threading.Barrier(2), threading.Event()
+    long, short = queue.put_many(["long", "short"])
+    with Worker(queue, function, concurrency=2):
+        assert (queue.result(short, 30), queue.status(long).state) == (True, "running")
+        finish.set()
 
 
 def test_threads_share_them_too(kv, sent):

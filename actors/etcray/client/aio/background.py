@@ -19,6 +19,11 @@ def scope() -> Hashable:
     return asyncio.get_running_loop()
 
 
+async def let_others_run() -> None:
+    """The tasks that are ready run first. No time is waited for."""
+    await asyncio.sleep(0)
+
+
 def spawn(work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
     task = asyncio.create_task(work())
     _tasks.add(task)

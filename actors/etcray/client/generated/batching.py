@@ -31,7 +31,7 @@ from etcray.client.objects import queue_batches
 from etcray.client.objects.batches import ALONE, Batch, Commit, Part, supervised
 from etcray.client.objects.queue_consumer import Consumer, Demand
 from etcray.client.objects.queue_items import Layout
-from etcray.client.sync.background import Runner, Signal, scope, spawn
+from etcray.client.sync.background import Runner, Signal, let_others_run, scope, spawn
 from etcray_storage.errors import Code
 
 T = TypeVar("T")
@@ -69,15 +69,27 @@ class _Waiter(Generic[T]):
 
 
 def share(
-    client: Caller, name: Hashable, commit: Commit, part: Part[Any], alone: Callable[[], Steps[T]]
+    client: Caller,
+    name: Hashable,
+    commit: Commit,
+    part: Part[Any],
+    alone: Callable[[], Steps[T]],
+    *,
+    keeps_groups: bool = False,
 ) -> T:
-    """The part's outcome in a batch, or else the result of `alone`. Calls with one `name` may share."""
+    """The part's outcome in a batch, or else the result of `alone`. Calls with one `name` may share. If it
+    `keeps_groups`, the first of the tasks that were woken together stays with the others."""
     if part.size >= LARGE_BYTES:
         return run(client, alone())
     key, lone_calls = (scope(), name), client._objects.lone_calls
     line: _Line | None = client._batchers.get(key)
     try:
-        if (line is not None and line.is_busy) or lone_calls.setdefault(key, part) is not part:
+        is_alone = (line is None or not line.is_busy) and lone_calls.setdefault(key, part) is part
+        if is_alone and keeps_groups:
+            let_others_run()
+            line = client._batchers.get(key)
+            is_alone = line is None or not line.is_busy
+        if not is_alone:
             line = line or client._batchers.setdefault(key, _Line(client, commit))
             outcome: T = line.join(part)
             if outcome is not ALONE:
@@ -95,9 +107,11 @@ def write(
     one: queue_batches.Write,
     alone: Callable[[], Steps[T]],
 ) -> T | bool:
-    """Returns True if a queue's write was committed in a batch, and else the result of `alone`."""
+    """Returns True if a queue's write was committed in a batch, and else the result of `alone`. An item that
+    is put alone is also claimed and settled alone, which takes three log entries."""
     together = partial(queue_batches.commit_parts, commit, client._objects, layout)
-    return share(client, (layout.prefix, commit), together, queue_batches.part_of(one), alone)
+    part = queue_batches.part_of(one)
+    return share(client, (layout.prefix, commit), together, part, alone, keeps_groups=True)
 
 
 class _Line:
@@ -167,7 +181,8 @@ class _Line:
         """Of the further writers of a key, one may stay in the line for the next batch. The others go alone,
         because batch after batch they would take a round trip each."""
         batches: list[tuple[Batch, list[_Waiter[Any]]]] = [(Batch(), [])]
-        entries, staying = self._empty_line(), {}
+        staying: dict[bytes | None, tuple[Part[Any], _Waiter[Any]]] = {}
+        entries = self._empty_line()
         for part, waiter in entries:
             if not batches[-1][0].has_room(part):
                 batches.append((Batch(), []))
@@ -220,8 +235,8 @@ def get(
 ) -> T | None:
     """One message, or None. Only the callers of one handle share, because its lease holds their messages."""
     key = scope(), id(consumer)
-    gets = client._batchers.get(key) or client._batchers.setdefault(key, _Gets(claim, give_back))
-    caller, is_alone = object(), not (gets.callers or gets.is_gathering)
+    gets = client._batchers.get(key) or client._batchers.setdefault(key, _Gets(consumer, claim, give_back))
+    caller, is_alone = object(), not (gets.callers or consumer.expects_callers)
     try:
         gets.callers.add(caller)
         message: T | None = None if is_alone else gets.join(timeout)
@@ -237,12 +252,12 @@ def get(
 class _Gets:
     def __init__(
         self,
+        consumer: Consumer,
         claim: Callable[[Demand, float | None], Any],
         give_back: Callable[[Sequence[Any]], Any],
     ) -> None:
         self.callers: set[object] = set()
-        self.is_gathering = False
-        self._claim, self._give_back = claim, give_back
+        self._consumer, self._claim, self._give_back = consumer, claim, give_back
         self._line: deque[_Waiter[Any]] = deque()
         self._demand: Demand | None = None
         self._runner = Runner()
@@ -291,7 +306,7 @@ class _Gets:
     def _serve(self) -> None:
         while self._line:
             demand = Demand(lambda: min(len(self._line), BATCH_ITEMS_MAX), True, self._send_back_overdue)
-            self._demand = demand
+            self._demand, self._consumer.expects_callers = demand, False
             try:
                 messages = self._claim(demand, None)
             except BaseException as error:
@@ -305,17 +320,10 @@ class _Gets:
             finally:
                 if self._demand is demand:
                     self._demand = None
-            served = len(messages)
+            self._consumer.expects_callers = len(messages) >= BUSY_CALLERS
             for waiter in self._line.copy():
                 if messages and self._answer(waiter, messages[0]):
                     del messages[0]
             self._give_back(messages)
-            if served >= BUSY_CALLERS:
-                self._gather()
-
-    def _gather(self) -> None:
-        self.is_gathering = True
-        try:
-            Signal().wait(GATHER_SECONDS)
-        finally:
-            self.is_gathering = False
+            if self._consumer.expects_callers:
+                Signal().wait(GATHER_SECONDS)

@@ -143,6 +143,9 @@ class Consumer:
         self._layout = layout
         self._ttl = ttl
         self.max_attempts = max_attempts
+        self.expects_callers = False
+        """Whether the last shared `get` has served many callers. If the first to come back went alone, its
+        watch and its claim would compete with those of the others; see `aio.batching`."""
         self._keep_revisions = keep_revisions
         self._revision = self._compacted = 0
         self._spread = 1.0

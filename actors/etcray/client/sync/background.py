@@ -22,6 +22,10 @@ def scope() -> Hashable:
     return object() if is_nested or sys.is_finalizing() else None
 
 
+def let_others_run() -> None:
+    """Threads run without being let."""
+
+
 def spawn(work: Callable[[], None]) -> None:
     start_thread(work, THREAD_NAME)
 

@@ -7,6 +7,7 @@ itself (`aio.batching`). The worker is written once, for asyncio.
 
     worker     the slots, retries, the rate, and the orderly stop
     calls      one call of a plain or an async function, which can be given up
+    cohorts    short calls that are settled together
     failures   what an exception means for its item and its process
     blocking   the same worker for programs without an event loop
     signals    SIGTERM as a request to stop

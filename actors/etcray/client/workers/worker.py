@@ -47,6 +47,7 @@ from etcray.client.objects.queue_states import (
 )
 from etcray.client.workers import calls
 from etcray.client.workers.calls import FunctionCall, FunctionOutcome, SlotThread
+from etcray.client.workers.cohorts import Cohort
 from etcray.client.workers.failures import breaks_process, free_frames
 from etcray.client.workers.signals import stopping_on_sigterm
 from etcray.support.durations import Seconds, to_seconds
@@ -185,6 +186,7 @@ class AsyncWorker:
         self._running: dict[asyncio.Task[Any], FunctionCall] = {}
         """By slot."""
         self._settling: set[asyncio.Task[None]] = set()
+        self._cohort = Cohort()
         self._stop_seen = asyncio.create_task(self._stopping.wait())
         self._broken: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         """Why the process must be replaced."""
@@ -272,10 +274,11 @@ class AsyncWorker:
             blocking.hold = hold
             call = FunctionCall(self._function, blocking, thread)
         self._running[slot] = call
+        self._cohort = cohort = self._cohort.join()
         try:
             await _first_of(call.task, self._broken, timeout=self._time_limit)
             has_ended = call.task.done()
-            settling = asyncio.create_task(self._settle(message, *self._ending(call)))
+            settling = asyncio.create_task(self._settle(message, cohort, *self._ending(call)))
             self._settling.add(settling)
             settling.add_done_callback(self._settling.discard)
             if not has_ended:
@@ -340,8 +343,11 @@ class AsyncWorker:
         ends = [self._failure(one) for one in errors]
         return next((one for one in ends if isinstance(one, Crashed)), ends[0]), may_be_stop
 
-    async def _settle(self, message: AsyncMessage[Any], end: Ending, may_be_stop: bool) -> None:
+    async def _settle(
+        self, message: AsyncMessage[Any], cohort: Cohort, end: Ending, may_be_stop: bool
+    ) -> None:
         """Unless the function has done that, or the item was taken away."""
+        await cohort.leave()
         if may_be_stop and isinstance(end, Failed):
             await _first_of(self._stop_seen, timeout=STOP_NOTICE_SECONDS)
             if self._broken.done():
