@@ -60,9 +60,9 @@ class Crew:
         assert attempt == 1
         return at - due_at, number
 
-    def calm_down(self):
+    def calm_down(self, count=2):
         """Submit lone items until the line rests. Returns their winner."""
-        for _ in range(CLAIMS_BEFORE_REST + 1):
+        for _ in range(count):
             _, winner = yield from self.submit()
         yield Pause(0.002 * self.size)
         return winner
@@ -92,7 +92,7 @@ class Crew:
 def test_workers_that_stand_by_cost_a_task_no_request(local, size, monkeypatch):
     monkeypatch.setattr(queue_consumer, "IDLE_SECONDS", TTL)
     monkeypatch.setattr(queue_consumer, "MAINTENANCE_SECONDS", TTL)
-    monkeypatch.setattr(queue_turns, "CLAIMS_BEFORE_REST", TTL)
+    monkeypatch.setattr(queue_turns.View, "rest", None)
     crew = Crew(local, 0, size)
 
     def requests_for(**options):
@@ -136,6 +136,25 @@ def test_the_events_for_a_task_do_not_grow_with_the_idle_workers(local, size, ev
     crew.run(scenario())
 
 
+def test_a_worker_whose_rest_ends_leaves_a_lone_item_to_the_winner(local, monkeypatch):
+    monkeypatch.setattr(queue_turns, "SHORT_RESTS_SECONDS", (0.04, 0.045, 0.05))
+    crew = Crew(local, 0, 5)
+
+    def scenario():
+        winner = yield from crew.calm_down()
+        for _ in range(10):
+            process = crew.workers[winner]
+            crew.world.processes.remove(process)  # it is slow, but not for a whole turn
+            crew.world.start(resume(process))
+            assert (yield from crew.submit())[1] == winner
+
+    def resume(process):
+        yield Pause(0.02)
+        crew.world.processes.append(process)
+
+    crew.run(scenario())
+
+
 def test_short_rests_end_with_the_last_item(local, monkeypatch):
     monkeypatch.setattr(queue_consumer, "IDLE_SECONDS", TTL)
     crew = Crew(local, 0, 8)
@@ -160,7 +179,7 @@ def test_workers_that_rest_wake_as_they_are_needed(local, seed, monkeypatch):
     def scenario():
         idle = crew.size
         while idle:
-            yield from crew.calm_down()
+            yield from crew.calm_down(CLAIMS_BEFORE_REST + 1)
             count = crew.world.random.randint(1, idle) if seed else idle
             waited, _ = yield from crew.submit(TTL, count=count)
             assert waited < DELAY_SECONDS_MAX + PROMPT_SECONDS + 0.01 * count
@@ -169,7 +188,7 @@ def test_workers_that_rest_wake_as_they_are_needed(local, seed, monkeypatch):
     crew.run(scenario())
 
 
-@pytest.mark.parametrize(("absent", "seconds"), [(0, 0.05), (1, 0.25), (2, 1), (3, 4), (6, 5)])
+@pytest.mark.parametrize(("absent", "seconds"), [(0, 0.05), (1, 0.25 + 0.1), (2, 1 + 0.1), (6, 5 + 0.15)])
 def test_a_rest_ends_although_the_winner_and_the_front_of_the_line_are_absent(local, absent, seconds):
     crew = Crew(local, absent, 8)
 
@@ -184,10 +203,11 @@ def test_a_rest_ends_although_the_winner_and_the_front_of_the_line_are_absent(lo
 
 
 @pytest.mark.parametrize("seed", seeds(2, long=25))
-def test_workers_that_are_dead_paused_or_busy_delay_those_that_stand_by_only_briefly(
-    local, seed, monkeypatch
-):
-    monkeypatch.setattr(queue_turns, "CLAIMS_BEFORE_REST", TTL)
+@pytest.mark.parametrize("may_rest", [False, True])
+def test_workers_that_are_dead_paused_or_busy_delay_an_item_only_briefly(local, seed, may_rest, monkeypatch):
+    seconds_max = DELAY_SECONDS_MAX + (queue_consumer.IDLE_SECONDS if may_rest else 0)
+    if not may_rest:
+        monkeypatch.setattr(queue_turns.View, "rest", None)
     crew = Crew(local, seed, [24, 5][seed % 2])
     world, draw = crew.world, crew.world.random
 
@@ -196,7 +216,7 @@ def test_workers_that_are_dead_paused_or_busy_delay_those_that_stand_by_only_bri
         while len(present) > 1:
             seconds = draw.choice([0, 0, TTL])
             waited, winner = yield from crew.submit(seconds, delay=draw.choice([0, 0, 0.1]))
-            assert waited < DELAY_SECONDS_MAX + PROMPT_SECONDS + 0.003 * crew.size
+            assert waited < seconds_max + PROMPT_SECONDS + 0.003 * crew.size
             if seconds:
                 busy.add(winner)
             present.remove(winner)

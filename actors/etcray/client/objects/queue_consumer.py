@@ -193,7 +193,8 @@ class Consumer:
             if not candidates:
                 may_idle = context.clock() < deadline and not drains
                 head = yield from self._find_head(context, demand, limit, may_idle)
-                candidates = head.page.kvs
+                is_left_to_others = head.view is not None and head.view.ready and context.clock() < deadline
+                candidates = () if is_left_to_others else head.page.kvs
             if not candidates:
                 if context.clock() >= deadline:
                     break
@@ -257,11 +258,12 @@ class Consumer:
         until, end = context.clock() + seconds, prefix_end(self._layout.scheduled)
         if not view.rest:
             yield Wait(self._layout.active, end, revision, seconds, view.note, seconds_left=seconds_left)
-        self._read_at, self._winner = context.clock(), view.winner
         if (rest := view.rest) and (left := min(rest.seconds, until - context.clock())) > 0:
             revision = max(revision, view.revision)
-            if (yield Wait(rest.key, rest.range_end, revision, left, lambda event: not event.is_delete)):
-                self._winner = view.winner._replace(claims_without_scouts=0)
+            claims = yield Wait(rest.key, rest.range_end, revision, left, lambda event: not event.is_delete)
+            for event in claims:
+                view.note(event)
+        self._read_at, self._winner = context.clock(), view.winner
         self.rewind()  # only the view knows of the delayed items that have come
         return view.ready
 
@@ -365,9 +367,10 @@ class Consumer:
                 # A view follows the keys that it was given. Any others have to be read again soon.
                 must_poll = has_work or any(found.count > len(found.kvs) for found in (active, later))
                 wake_at = self._maintain_at if must_poll else context.clock() + IDLE_SECONDS
-                view = winner and View(
-                    context, layout, winner, own, (*consumers, *active, *later), asked_at, wake_at
-                )
+                # A lone item is probably being claimed right now, so it waits for this consumer's turn.
+                is_lone = page.count == 1 and count_in(page.kvs[0].key) == 1 and not has_maintained
+                pairs = (*consumers, *active, *later, *(page if is_lone and not is_narrowed else ()))
+                view = winner and View(context, layout, winner, own, pairs, asked_at, wake_at)
                 return _Head(page, wake_at, active.count, view)
 
     # --- claiming ---------------------------------------------------------------------------------

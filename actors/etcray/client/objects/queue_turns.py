@@ -8,7 +8,7 @@ there at its turn, it acts. Each turn admits twice as many consumers as the one 
 dead, paused or not asking delay one that watches the items by at most `DELAY_SECONDS_MAX`.
 
 Watching the items costs four events for each. So only the first in the *line*, which is the idle consumers
-without the winner in the order of their names, always does. The others *rest* once they see that they are not
+without the winner in the order of their names, always does. The others *rest* unless they have lately been
 needed. A consumer that rests watches only the claims of its *scouts*, which are a few of those ahead of it.
 Scouts form a tree, so a burst wakes the line in a logarithmic number of rounds. They may be absent, so a rest
 is limited: the nearer to the front, the shorter. A short rest follows only on a claim, or an empty queue
@@ -44,7 +44,7 @@ SCOUTS_MAX: Final = 3
 FAN_OUT: Final = 4
 """So many neighbours in the line have the same scouts."""
 CLAIMS_BEFORE_REST: Final = 8
-"""The end of a rest costs a read, so a consumer whose scouts claim often keeps watching the items."""
+"""The end of a rest costs a read, so after a scout's claim a consumer watches so many more claims."""
 SHORT_RESTS_SECONDS: Final = DELAY_SECONDS_MAX, 1.0, 4.0
 """Those of the second, third and fourth in the line. The others rest until their next regular read."""
 
@@ -55,8 +55,8 @@ class Winner(NamedTuple):
     name: bytes
     """Empty if it is unknown."""
     revision: int
-    claims_without_scouts: int = 0
-    """How many claims in a row would not have ended a rest."""
+    claims_until_rest: int = 0
+    """How many more claims must pass without its scouts, before the consumer that knows this may rest."""
 
 
 class Rest(NamedTuple):
@@ -81,7 +81,7 @@ class View:
         until: float,
     ) -> None:
         """`own` is this consumer's name. `pairs` have just been read: the keys of consumers, and of active
-        and delayed items."""
+        and delayed items, and at most one ready item."""
         self._turn_seconds = max(TURN_SECONDS_MIN, READS_PER_TURN * (context.clock() - asked_at))
         self._context, self._layout, self._until = context, layout, until
         self.winner, self._own = winner, own
@@ -114,9 +114,10 @@ class View:
 
     def _count_claim(self, key: bytes) -> None:
         rest = self._rest_in_line()
-        is_needed = rest is None or rest.key <= key < rest.range_end
-        count = 0 if is_needed else self.winner.claims_without_scouts + 1
-        self.winner, self._has_seen_claim = self.winner._replace(claims_without_scouts=count), True
+        is_by_scout = rest is not None and rest.key <= key < rest.range_end
+        # While the winner is unknown, it may have been taken for a scout.
+        left = CLAIMS_BEFORE_REST if is_by_scout and self.winner.name else self.winner.claims_until_rest - 1
+        self.winner, self._has_seen_claim = self.winner._replace(claims_until_rest=max(0, left)), True
 
     def _holder_of(self, key: bytes) -> bytes:
         return key[len(self._layout.active) :].partition(b"/")[0]
@@ -166,7 +167,7 @@ class View:
     @property
     def rest(self) -> Rest | None:
         """None while the consumer has to watch the items."""
-        if self._ready or not self.winner.name or self.winner.claims_without_scouts < CLAIMS_BEFORE_REST:
+        if self._ready or self.winner.claims_until_rest:
             return None
         rest = self._rest_in_line()
         return rest if rest and (self._has_seen_claim or rest.seconds == math.inf) else None
