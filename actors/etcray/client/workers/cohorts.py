@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-SHORT_CALL_SECONDS: Final = 0.01
-"""A call that has ended waits only for those that have run for less than this."""
+SHORT_CALL_SECONDS: Final = 0.025
+"""A call that has ended waits only for those that have run for less than this. On a busy machine, 32
+threads need longer than 0.01 s to take their turns."""
 
 
 class Cohort:
