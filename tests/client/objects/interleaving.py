@@ -55,7 +55,7 @@ class World:
         self.events: list[WatchEvent] = []
         self.state: dict[bytes, KeyValue] = {}
         self.invariant = lambda: None
-        self.requests = self.wakeups = self.lost_answers = self.events_sent = 0
+        self.requests = self.wakeups = self.lost_answers = 0
         self._faults = faults
         self._late: list[calls.PreparedCall] = []
         self._leases: list[OwnedLease] = []
@@ -116,10 +116,8 @@ class World:
         for event in self.events[process.events_read :]:
             is_watched = wait.key <= event.key < (wait.range_end or wait.key + b"\0")
             is_watched = is_watched and (event.is_delete or not wait.deletes_only)
-            if event.revision > wait.after_revision and is_watched:
-                self.events_sent += 1
-                if wait.is_relevant(event):
-                    process.relevant.append(event)
+            if event.revision > wait.after_revision and is_watched and wait.is_relevant(event):
+                process.relevant.append(event)
         process.events_read = len(self.events)
         return process.relevant
 

@@ -1,4 +1,4 @@
-"""Idle consumers cost an item no request and no event, and absent ones delay it only briefly."""
+"""Idle consumers cost an item no request, and absent ones delay it only briefly."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -9,13 +9,7 @@ from etcray.client.core import calls, steps
 from etcray.client.core.steps import Pause
 from etcray.client.objects import queue_calls, queue_consumer, queue_turns
 from etcray.client.objects.queue_items import Layout, name_in, new_item, stamp
-from etcray.client.objects.queue_turns import (
-    CLAIMS_BEFORE_REST,
-    DELAY_SECONDS_MAX,
-    FAN_OUT,
-    SCOUTS_MAX,
-    SHORT_RESTS_SECONDS,
-)
+from etcray.client.objects.queue_turns import DELAY_SECONDS_MAX
 from tests.client.objects.interleaving import World
 from tests.suites import seeds
 from tests.waiting import wait_for
@@ -60,20 +54,6 @@ class Crew:
         assert attempt == 1
         return at - due_at, number
 
-    def calm_down(self, count=2):
-        """Submit lone items until the line rests. Returns their winner."""
-        for _ in range(count):
-            _, winner = yield from self.submit()
-        yield Pause(0.002 * self.size)
-        return winner
-
-    def line(self, winner):
-        names = [pair for pair in self.world.state.values() if pair.key.startswith(self.layout.consumers)]
-        numbers = {
-            b"%x" % lease.id: number for number, one in enumerate(self.workers) for lease in one.leases
-        }
-        return [n for name in sorted(name_in(pair.key) for pair in names) if (n := numbers[name]) != winner]
-
     def run(self, scenario):
         def whole():
             for number in range(self.size):
@@ -89,10 +69,9 @@ class Crew:
 
 
 @pytest.mark.parametrize("size", [1, 2, 50])
-def test_workers_that_stand_by_cost_a_task_no_request(local, size, monkeypatch):
+def test_the_requests_for_a_task_do_not_grow_with_the_idle_workers(local, size, monkeypatch):
     monkeypatch.setattr(queue_consumer, "IDLE_SECONDS", TTL)
     monkeypatch.setattr(queue_consumer, "MAINTENANCE_SECONDS", TTL)
-    monkeypatch.setattr(queue_turns.View, "rest", None)
     crew = Crew(local, 0, size)
 
     def requests_for(**options):
@@ -111,103 +90,8 @@ def test_workers_that_stand_by_cost_a_task_no_request(local, size, monkeypatch):
     crew.run(scenario())
 
 
-@pytest.mark.parametrize(("size", "events"), [(1, 1), (2, 1 + 4), (50, 1 + 4)])
-def test_the_events_for_a_task_do_not_grow_with_the_idle_workers(local, size, events, monkeypatch):
-    """The winner is sent the put. The first in the line is also sent the claim's two and the deletion."""
-    monkeypatch.setattr(queue_consumer, "IDLE_SECONDS", TTL)
-    monkeypatch.setattr(queue_consumer, "MAINTENANCE_SECONDS", TTL)
-    monkeypatch.setattr(queue_turns, "SHORT_RESTS_SECONDS", (TTL,) * 3)
-    crew = Crew(local, 0, size)
-    world = crew.world
-
-    def scenario():
-        yield from crew.calm_down()
-        events_before, requests_before = world.events_sent, world.requests
-        for _ in range(5):
-            yield from crew.submit()
-        assert world.events_sent - events_before == 5 * events
-        assert world.requests - requests_before <= 5 * 3 + 1  # the winner reads once a second
-        for _ in range(min(size, 5)):
-            requests_before = world.requests
-            waited, _ = yield from crew.submit(TTL)
-            assert waited < PROMPT_SECONDS
-            assert world.requests - requests_before <= 2 + SCOUTS_MAX * FAN_OUT  # those that wake read
-
-    crew.run(scenario())
-
-
-def test_a_worker_whose_rest_ends_leaves_a_lone_item_to_the_winner(local, monkeypatch):
-    monkeypatch.setattr(queue_turns, "SHORT_RESTS_SECONDS", (0.04, 0.045, 0.05))
-    crew = Crew(local, 0, 5)
-
-    def scenario():
-        winner = yield from crew.calm_down()
-        for _ in range(10):
-            process = crew.workers[winner]
-            crew.world.processes.remove(process)  # it is slow, but not for a whole turn
-            crew.world.start(resume(process))
-            assert (yield from crew.submit())[1] == winner
-
-    def resume(process):
-        yield Pause(0.02)
-        crew.world.processes.append(process)
-
-    crew.run(scenario())
-
-
-def test_short_rests_end_with_the_last_item(local, monkeypatch):
-    monkeypatch.setattr(queue_consumer, "IDLE_SECONDS", TTL)
-    crew = Crew(local, 0, 8)
-
-    def scenario():
-        yield from crew.calm_down()
-        yield Pause(max(SHORT_RESTS_SECONDS) + 1)
-        before = crew.world.requests
-        yield Pause(60)
-        assert crew.world.requests == before
-
-    crew.run(scenario())
-
-
 @pytest.mark.parametrize("seed", seeds(2, long=25))
-def test_workers_that_rest_wake_as_they_are_needed(local, seed, monkeypatch):
-    """No rest ends by itself. The items come in bursts of any size, until every worker is busy."""
-    monkeypatch.setattr(queue_consumer, "IDLE_SECONDS", TTL)
-    monkeypatch.setattr(queue_turns, "SHORT_RESTS_SECONDS", (TTL,) * 3)
-    crew = Crew(local, seed, 24)
-
-    def scenario():
-        idle = crew.size
-        while idle:
-            yield from crew.calm_down(CLAIMS_BEFORE_REST + 1)
-            count = crew.world.random.randint(1, idle) if seed else idle
-            waited, _ = yield from crew.submit(TTL, count=count)
-            assert waited < DELAY_SECONDS_MAX + PROMPT_SECONDS + 0.01 * count
-            idle -= count
-
-    crew.run(scenario())
-
-
-@pytest.mark.parametrize(("absent", "seconds"), [(0, 0.05), (1, 0.25 + 0.1), (2, 1 + 0.1), (6, 5 + 0.15)])
-def test_a_rest_ends_although_the_winner_and_the_front_of_the_line_are_absent(local, absent, seconds):
-    crew = Crew(local, absent, 8)
-
-    def scenario():
-        winner = yield from crew.calm_down()
-        for number in (winner, *crew.line(winner)[:absent]):
-            crew.world.processes.remove(crew.workers[number])
-        waited, _ = yield from crew.submit()
-        assert waited < seconds + PROMPT_SECONDS
-
-    crew.run(scenario())
-
-
-@pytest.mark.parametrize("seed", seeds(2, long=25))
-@pytest.mark.parametrize("may_rest", [False, True])
-def test_workers_that_are_dead_paused_or_busy_delay_an_item_only_briefly(local, seed, may_rest, monkeypatch):
-    seconds_max = DELAY_SECONDS_MAX + (queue_consumer.IDLE_SECONDS if may_rest else 0)
-    if not may_rest:
-        monkeypatch.setattr(queue_turns.View, "rest", None)
+def test_workers_that_are_dead_paused_or_busy_delay_an_item_only_briefly(local, seed):
     crew = Crew(local, seed, [24, 5][seed % 2])
     world, draw = crew.world, crew.world.random
 
@@ -216,7 +100,7 @@ def test_workers_that_are_dead_paused_or_busy_delay_an_item_only_briefly(local, 
         while len(present) > 1:
             seconds = draw.choice([0, 0, TTL])
             waited, winner = yield from crew.submit(seconds, delay=draw.choice([0, 0, 0.1]))
-            assert waited < seconds_max + PROMPT_SECONDS + 0.003 * crew.size
+            assert waited < DELAY_SECONDS_MAX + PROMPT_SECONDS + 0.003 * crew.size
             if seconds:
                 busy.add(winner)
             present.remove(winner)
@@ -231,12 +115,30 @@ def test_workers_that_are_dead_paused_or_busy_delay_an_item_only_briefly(local, 
     crew.run(scenario())
 
 
+@pytest.mark.parametrize("seed", seeds(2, long=25))
+def test_the_last_worker_is_prompt_after_many_lone_items_although_the_others_ask_no_more(local, seed):
+    """An open handle that does not call `get` looks like a waiting one, so nobody may rely on others."""
+    crew = Crew(local, seed, 12)
+
+    def scenario():
+        for _ in range(12):
+            _, winner = yield from crew.submit()
+        others = [number for number in range(crew.size) if number != winner]
+        last = max(others, key=lambda number: b"%x" % crew.workers[number].leases[0].id)
+        for number in set(range(crew.size)) - {last}:
+            crew.world.processes.remove(crew.workers[number])
+        waited, _ = yield from crew.submit()
+        assert waited < DELAY_SECONDS_MAX + PROMPT_SECONDS
+
+    crew.run(scenario())
+
+
 @pytest.mark.parametrize(("read_seconds", "delay"), [(0.001, 0.05), (0.03, 0.12), (2, 0.25)])
 def test_a_turn_grows_with_the_time_of_a_request(read_seconds, delay):
     context, layout = World(None, 0).context(), Layout(b"q/")
     pairs = [KeyValue(key, b"", 1, 1, 1, 0) for key in (layout.consumers + b"b", layout.ready + b"item")]
-    view = queue_turns.View(context, layout, queue_turns.Winner(b"b", 1), b"a", pairs, -read_seconds, TTL)
-    assert view.seconds_to_turn() == pytest.approx(delay)
+    view = queue_turns.View(context, layout, queue_turns.Winner(b"b", 1), pairs, -read_seconds, TTL)
+    assert view.seconds_to_turn(b"a") == pytest.approx(delay)
 
 
 def test_a_burst_starts_on_as_many_workers_at_once(local):

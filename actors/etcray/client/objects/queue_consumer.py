@@ -193,8 +193,7 @@ class Consumer:
             if not candidates:
                 may_idle = context.clock() < deadline and not drains
                 head = yield from self._find_head(context, demand, limit, may_idle)
-                is_left_to_others = head.view is not None and head.view.ready and context.clock() < deadline
-                candidates = () if is_left_to_others else head.page.kvs
+                candidates = head.page.kvs
             if not candidates:
                 if context.clock() >= deadline:
                     break
@@ -252,17 +251,11 @@ class Consumer:
         return [arrived[key] for key in sorted(arrived)]
 
     def _stand_by(self, context: Context, view: View, revision: int, seconds: float) -> Steps[list[KeyValue]]:
-        def seconds_left() -> float:
-            return 0.0 if view.rest else view.seconds_to_turn()
-
-        until, end = context.clock() + seconds, prefix_end(self._layout.scheduled)
-        if not view.rest:
-            yield Wait(self._layout.active, end, revision, seconds, view.note, seconds_left=seconds_left)
-        if (rest := view.rest) and (left := min(rest.seconds, until - context.clock())) > 0:
-            revision = max(revision, view.revision)
-            claims = yield Wait(rest.key, rest.range_end, revision, left, lambda event: not event.is_delete)
-            for event in claims:
-                view.note(event)
+        holder, layout = self._current_holder(context), self._layout
+        turn = partial(view.seconds_to_turn, holder.name if holder else b"")
+        yield Wait(
+            layout.active, prefix_end(layout.scheduled), revision, seconds, view.note, seconds_left=turn
+        )
         self._read_at, self._winner = context.clock(), view.winner
         self.rewind()  # only the view knows of the delayed items that have come
         return view.ready
@@ -317,16 +310,14 @@ class Consumer:
         emptied, self._emptied = self._emptied, None
         holder, winner = self._current_holder(context), self._winner
         if may_idle and winner is not None and holder is not None and not holder.may_hold_items:
-            return (yield from self._read_head(context, limit, winner, holder.name))
+            return (yield from self._read_head(context, limit, winner))
         is_fresh = context.clock() < min(self._read_at + EMPTIED_SECONDS, self._maintain_at)
         if emptied is not None and is_fresh and (demand.is_single or (may_idle and self._policy.is_shared)):
             return _Head(emptied, self._maintain_at)
         return (yield from self._read_head(context, limit, None))
 
-    def _read_head(
-        self, context: Context, limit: int, winner: Winner | None, own: bytes = b""
-    ) -> Steps[_Head]:
-        """With a `winner`, the consumer named `own` stands by, and needs keys where others need a count."""
+    def _read_head(self, context: Context, limit: int, winner: Winner | None) -> Steps[_Head]:
+        """With a `winner`, the consumer stands by, and needs keys where others need only their number."""
         layout = self._layout
         survey = (
             partial(Range, keys_only=True, limit=VIEW_KEYS_MAX) if winner else partial(Range, count_only=True)
@@ -367,10 +358,9 @@ class Consumer:
                 # A view follows the keys that it was given. Any others have to be read again soon.
                 must_poll = has_work or any(found.count > len(found.kvs) for found in (active, later))
                 wake_at = self._maintain_at if must_poll else context.clock() + IDLE_SECONDS
-                # A lone item is probably being claimed right now, so it waits for this consumer's turn.
-                is_lone = page.count == 1 and count_in(page.kvs[0].key) == 1 and not has_maintained
-                pairs = (*consumers, *active, *later, *(page if is_lone and not is_narrowed else ()))
-                view = winner and View(context, layout, winner, own, pairs, asked_at, wake_at)
+                view = winner and View(
+                    context, layout, winner, (*consumers, *active, *later), asked_at, wake_at
+                )
                 return _Head(page, wake_at, active.count, view)
 
     # --- claiming ---------------------------------------------------------------------------------
@@ -522,8 +512,7 @@ class Consumer:
             is_known = True
         finally:
             holder.forget(mine, is_settled=is_known)
-        unknown = (self._winner or Winner(b"", 0))._replace(name=b"", revision=claims[0][0].mod_revision)
-        self._winner = None if deliveries else unknown
+        self._winner = None if deliveries else Winner(b"", claims[0][0].mod_revision)
         has_collided = is_fresh and not all(won[:limit])
         self._spread = min(self._spread * 2, SPREAD_MAX) if has_collided else max(self._spread * 0.8, 1.0)
         return [] if holder.state in (State.CLOSED, State.RELEASING) else deliveries

@@ -1,18 +1,11 @@
 # etcray: pure
-"""Idle consumers take turns, so that one claims a new item, and most others do not even hear of it.
+"""Idle consumers take turns, so that one of them claims a new item and the others send nothing.
 
 A waiting consumer claims at once, until it loses a race while it holds no item. It then *stands by* until it
 wins a claim. It watches who is registered and who holds items, and leaves new work to the consumers ahead of
 it: the one that claimed last, and those with smaller names, unless they hold an item. If the work is still
 there at its turn, it acts. Each turn admits twice as many consumers as the one before, so those that are
-dead, paused or not asking delay one that watches the items by at most `DELAY_SECONDS_MAX`.
-
-Watching the items costs four events for each. So only the first in the *line*, which is the idle consumers
-without the winner in the order of their names, always does. The others *rest* unless they have lately been
-needed. A consumer that rests watches only the claims of its *scouts*, which are a few of those ahead of it.
-Scouts form a tree, so a burst wakes the line in a logarithmic number of rounds. They may be absent, so a rest
-is limited: the nearer to the front, the shorter. A short rest follows only on a claim, or an empty queue
-would be polled.
+dead, paused or not asking delay an item by at most `DELAY_SECONDS_MAX`.
 
 Nothing of this is stored, and a claim is checked as any other. So a wrong view costs a request or a turn, and
 consumers that take no turns can share the queue.
@@ -32,7 +25,6 @@ from etcray.client.core.steps import Context
 from etcray.client.core.watching import WatchEvent
 from etcray.client.objects.queue_items import SECOND_NS, Layout, count_in, name_in, time_in
 from etcray.client.results import KeyValue
-from etcray.client.values import prefix_end
 
 TURN_SECONDS_MIN: Final = 0.05
 READS_PER_TURN: Final = 4
@@ -40,13 +32,6 @@ READS_PER_TURN: Final = 4
 DELAY_SECONDS_MAX: Final = 0.25
 VIEW_KEYS_MAX: Final = 1_000
 """A view begins with at most so many keys of each kind, and ends when it has more work than that."""
-SCOUTS_MAX: Final = 3
-FAN_OUT: Final = 4
-"""So many neighbours in the line have the same scouts."""
-CLAIMS_BEFORE_REST: Final = 8
-"""The end of a rest costs a read, so after a scout's claim a consumer watches so many more claims."""
-SHORT_RESTS_SECONDS: Final = DELAY_SECONDS_MAX, 1.0, 4.0
-"""Those of the second, third and fourth in the line. The others rest until their next regular read."""
 
 
 class Winner(NamedTuple):
@@ -55,16 +40,6 @@ class Winner(NamedTuple):
     name: bytes
     """Empty if it is unknown."""
     revision: int
-    claims_until_rest: int = 0
-    """How many more claims must pass without its scouts, before the consumer that knows this may rest."""
-
-
-class Rest(NamedTuple):
-    """A put in this range of active keys ends the rest early."""
-
-    key: bytes
-    range_end: bytes
-    seconds: float
 
 
 class View:
@@ -75,19 +50,14 @@ class View:
         context: Context,
         layout: Layout,
         winner: Winner,
-        own: bytes,
         pairs: Iterable[KeyValue],
         asked_at: float,
         until: float,
     ) -> None:
-        """`own` is this consumer's name. `pairs` have just been read: the keys of consumers, and of active
-        and delayed items, and at most one ready item."""
+        """`pairs` have just been read: the keys of consumers, and of active and delayed items."""
         self._turn_seconds = max(TURN_SECONDS_MIN, READS_PER_TURN * (context.clock() - asked_at))
         self._context, self._layout, self._until = context, layout, until
-        self.winner, self._own = winner, own
-        self.revision = 0
-        """That of the last event."""
-        self._has_seen_claim = False
+        self.winner = winner
         self._consumers: set[bytes] = set()
         self._held: dict[bytes, set[bytes]] = {}
         """The active keys of each consumer that has any."""
@@ -103,21 +73,11 @@ class View:
 
     def note(self, event: WatchEvent) -> bool:
         """Returns whether the wait must end at once."""
-        self.revision = event.revision
         if event.is_delete:
             self._note_delete(event.key)
         else:
-            if event.key.startswith(self._layout.active) and event.kv.create_revision > self.winner.revision:
-                self._count_claim(event.key)
             self._note_put(event.kv)
         return len(self._work) > VIEW_KEYS_MAX
-
-    def _count_claim(self, key: bytes) -> None:
-        rest = self._rest_in_line()
-        is_by_scout = rest is not None and rest.key <= key < rest.range_end
-        # While the winner is unknown, it may have been taken for a scout.
-        left = CLAIMS_BEFORE_REST if is_by_scout and self.winner.name else self.winner.claims_until_rest - 1
-        self.winner, self._has_seen_claim = self.winner._replace(claims_until_rest=max(0, left)), True
 
     def _holder_of(self, key: bytes) -> bytes:
         return key[len(self._layout.active) :].partition(b"/")[0]
@@ -130,7 +90,7 @@ class View:
             holder = self._holder_of(key)
             self._held.setdefault(holder, set()).add(key)
             if pair.create_revision > self.winner.revision:
-                self.winner = self.winner._replace(name=holder, revision=pair.create_revision)
+                self.winner = Winner(holder, pair.create_revision)
         elif key.startswith(layout.consumers):
             self._consumers.add(name_in(key))
         elif key.startswith(layout.scheduled):
@@ -152,33 +112,13 @@ class View:
             if name_in(key) in self._held:
                 self._work[layout.owners + name_in(key)] = self._context.clock()
 
-    def _rest_in_line(self) -> Rest | None:
-        """None for the first in the line."""
-        winner, active = self.winner.name, self._layout.active
-        ahead = sorted(name for name in self._consumers - self._held.keys() - {winner} if name < self._own)
-        if not ahead:
-            return None
-        place = len(ahead) - 1
-        first, *others = ahead[place // FAN_OUT :][:SCOUTS_MAX]
-        last = max((name for name in others if not first < winner < name), default=first)
-        seconds = SHORT_RESTS_SECONDS[place] if place < len(SHORT_RESTS_SECONDS) else math.inf
-        return Rest(active + first + b"/", prefix_end(active + last + b"/"), seconds)
-
-    @property
-    def rest(self) -> Rest | None:
-        """None while the consumer has to watch the items."""
-        if self._ready or self.winner.claims_until_rest:
-            return None
-        rest = self._rest_in_line()
-        return rest if rest and (self._has_seen_claim or rest.seconds == math.inf) else None
-
-    def seconds_to_turn(self) -> float:
-        """How long the consumer leaves the work to others. Each ready item beyond the first needs one more
-        consumer."""
+    def seconds_to_turn(self, own: bytes) -> float:
+        """How long the consumer with this name leaves the work to others. Each ready item beyond the first
+        needs one more consumer."""
         if not self._work:
             return math.inf
-        idle = self._consumers - self._held.keys() - {self._own}
-        ahead = sum(name < self._own or name == self.winner.name for name in idle)
+        idle = self._consumers - self._held.keys() - {own}
+        ahead = sum(name < own or name == self.winner.name for name in idle)
         if idle and not self.winner.name:
             ahead += 1
         further = max(0, sum(map(count_in, self._ready)) - 1)
