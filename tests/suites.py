@@ -52,6 +52,7 @@ PARTS: Final = {
     "versions": "need other builds of etcray, or other versions of its dependencies",
     "stored": "the data and the backups of the releases before the newest",
     "repeats": "scenarios of .ci/run with a second transport, with more gateways, or on etcd itself",
+    "options": "costly scenarios on Ray of what is not on by default, such as Ray Client or the dashboard",
     "installing": "need further installations with all development tools",
 }
 """The parts of `.ci/long` that pytest runs, and why their tests are not in `.ci/run`."""

@@ -116,6 +116,7 @@ def test_the_autoscaler_brings_nodes_for_members_and_removes_only_idle_ones(host
 
 
 @pytest.mark.timeout(700)
+@pytest.mark.long(part="options")
 def test_members_that_start_on_the_head_move_to_nodes_requested_by_label(hosts, monkeypatch):
     start_autoscaler(hosts, "v2", monkeypatch)
     drive(hosts, "spreading")

@@ -26,6 +26,7 @@ GAUGES_WHILE_HEALTHY = GAUGES.keys() - {"etcray_condition"}
 
 @pytest.mark.cluster
 @pytest.mark.skipif(importlib.util.find_spec("opentelemetry") is None, reason="needs ray[default]")
+@pytest.mark.long(part="options")
 def test_the_dashboard_shows_roles_and_metrics():
     hosts = Hosts(1)
     try:

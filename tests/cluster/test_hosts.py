@@ -113,6 +113,7 @@ def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts, monkeypa
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.long(part="options")
 def test_behind_a_firewall_ray_serves_and_direct_names_the_port_that_it_needs(hosts: Hosts) -> None:
     for number in (1, 2):
         hosts.allow_only(number, "2379, 2390-2391")

@@ -158,6 +158,7 @@ with Cluster.connect("remote") as cluster:
 """
 
 
+@pytest.mark.long(part="options")
 def test_through_ray_client(tmp_path):
     with Machine(tmp_path) as machine:
         # gRPC's fork handlers sometimes kill the process that Ray Client's proxy starts for a client.

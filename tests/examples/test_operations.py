@@ -69,6 +69,7 @@ def test_migration(machine, one_member):
     assert list(last) == list(json.loads(example("migration.md", '"clients_can_move"')))
 
 
+@pytest.mark.long(part="options")
 def test_following(machine, one_member):
     start_old_etcd(machine)
     machine.run(example("migration.md", "--follow"))

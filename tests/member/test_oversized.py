@@ -43,7 +43,11 @@ def many_long_keys(writer):
 
 @pytest.mark.parametrize(
     ("write", "version"),
-    [(long_keys, versions.NEWEST), (many_long_keys, versions.NEWEST), (large_response, 4)],
+    [
+        pytest.param(long_keys, versions.NEWEST, marks=pytest.mark.long(part="larger")),
+        (many_long_keys, versions.NEWEST),
+        (large_response, 4),
+    ],
     ids=["1 MB keys, deleted", "30 kB keys", "50 MB in a session"],
 )
 def test_what_was_accepted_goes_through_every_operation(tmp_path, monkeypatch, write, version):

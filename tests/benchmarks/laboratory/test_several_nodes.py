@@ -58,6 +58,7 @@ def wait_for_actors(nodes: RayNodes, condition: Callable[[list[str]], bool]) -> 
         time.sleep(0.25)
 
 
+@pytest.mark.long(part="options")
 def test_an_experiment_is_spread_and_outlasts_another_that_is_interrupted(
     nodes: RayNodes, tmp_path: Path
 ) -> None:
