@@ -80,6 +80,32 @@ def test_queues_and_listed_keys_are_bounded(server, monkeypatch):
     assert (len(names_in(page)), page["etcray_queues_truncated"].value()) == (2, 1)
 
 
+def test_queues_share_reads_unless_they_have_priorities_or_many_keys(server, monkeypatch):
+    monkeypatch.setattr(of_queues, "QUEUES_PER_READ", 3)
+    monkeypatch.setattr(of_queues, "KEYS_LISTED_MAX", 6)
+    queues = [server.client().queue(name) for name in "abcde"]
+    for count, queue in enumerate(queues, 2):
+        queue.put_many(range(count))
+    for _ in range(2):
+        queues[1].put_many(range(10))
+    before = queues[3].stats()
+    queues[3].put(1, priority=5)
+    reads, counts = [], of_queues.QueueReader._counts
+
+    def counted(reader, together):
+        reads.append("".join(name for name, _ in together))
+        return counts(reader, together)
+
+    monkeypatch.setattr(of_queues.QueueReader, "_counts", counted)
+    page = scrape(server)
+    assert reads == ["abc", "b", "de", "d"]
+    assert page["etcray_queue_items"].values(state="ready") == [2, 23, 4, 6, 6]
+    assert page["etcray_queue_items_estimated"].values() == [0] * 5
+    ages = page["etcray_queue_oldest_ready_seconds"].values()
+    assert ages[3] > ages[4] > 0
+    assert ages[3] >= before.oldest_ready_seconds
+
+
 def test_only_the_first_gateway_has_them_among_its_own_metrics(server):
     server.client().queue("a").put(1)
     assert names_in(scrape(server, "/metrics")) == ["a"]

@@ -1,7 +1,8 @@
 """The metrics of work queues, read from their keys.
 
 The cost does not depend on a backlog: members count a range without visiting its keys, and list only a few.
-Each queue is one small read, and writes pass between them. Any member answers, so no quorum is needed.
+Queues share small reads, and writes pass between those. A queue with priorities, or with many keys to list,
+gets a read of its own. Any member answers, so no quorum is needed.
 
 Metrics need no login, but the name of a queue is part of its keys. So a caller who may read none of them gets
 a number in its place, and alerts still fire.
@@ -37,9 +38,12 @@ from etcray_storage.protocol.commands import By, Children, Level, ReadKind, deco
 from etcray_storage.protocol.own_keys import QUEUES
 
 QUEUES_MAX: Final = 200
+QUEUES_PER_READ: Final = 25
 KEYS_LISTED_MAX: Final = 400
 """The items in more packs, or more active keys, than this are estimated from the first ones."""
 READ_SECONDS_MAX: Final = 3.0
+_NO_PRIORITY: Final = b"1"
+"""The names of items with a priority sort before this."""
 _NOT_PERMITTED: Final = (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED, Code.INVALID_ARGUMENT)
 
 
@@ -101,8 +105,11 @@ class QueueReader:
                 name = unquote(child.name[len(QUEUES) : -1].decode(errors="replace"))
                 if name and object_prefix("queues", name) == child.name:
                     shown = name if child.name in readable else _unused(f"#{number}", readable)
-                    queues.append(await self._counts(shown, Layout(child.name)))
-            return queues, bool(found.next)
+                    queues.append((shown, Layout(child.name)))
+            counts = []
+            for start in range(0, len(queues), QUEUES_PER_READ):
+                counts += await self._counts(queues[start : start + QUEUES_PER_READ])
+            return counts, bool(found.next)
 
     async def _children(self, by: By) -> Children:
         level = encode_level(Level(QUEUES, b"/", b"", QUEUES_MAX))
@@ -118,29 +125,52 @@ class QueueReader:
             return set()
         return {child.name for child in found.children}
 
-    async def _counts(self, name: str, layout: Layout) -> QueueCounts:
-        now_ns = time.time_ns()
-        levels = (layout.ready + named(b"", None, priority) for priority in range(1, PRIORITY_MAX + 1))
-        ranges = [
-            *(_range(prefix) for prefix in (layout.ready, layout.scheduled, layout.dead, layout.consumers)),
-            *(_range(prefix, limit=KEYS_LISTED_MAX) for prefix in (layout.packs, layout.active)),
-            _range(layout.scheduled, layout.scheduled + stamp(now_ns + 1)),
-            _range(layout.ready + b"1", end_of_prefix(layout.ready)),
-            *map(_range, levels),
-        ]
+    async def _counts(self, queues: Sequence[tuple[str, Layout]]) -> list[QueueCounts]:
+        """Together, the queues list no more keys than one does alone."""
+        now_ns, is_alone = time.time_ns(), len(queues) == 1
+        listed = max(1, KEYS_LISTED_MAX // len(queues))
+        ranges = [one for _, layout in queues for one in _ranges(layout, now_ns, listed)]
+        if is_alone:
+            ranges += _levels(queues[0][1])
         question = rpc.TxnRequest(success=ranges).SerializeToString()
         reply = await self._context.dispatcher.read(ReadKind.TXN, question, OWN_PARTS, serializable=True)
         found = [one.response_range for one in rpc.TxnResponse.FromString(reply.body).responses]
-        ready, scheduled, dead, consumers, packs, active, due, *heads = found
-        items = {
-            "ready": ready.count + due.count + _items_in(packs) - packs.count,
-            "delayed": scheduled.count - due.count,
-            "active": _items_in(active),
-            "dead": dead.count,
-        }
-        times = (due_ns_of(name_in(pair.key)) for one in (due, *heads) for pair in one.kvs)
-        oldest = max(0, now_ns - min(filter(None, times), default=now_ns)) / SECOND_NS
-        return QueueCounts(name, items, packs.more or active.more, oldest, consumers.count)
+        counts, each = [], len(found) // len(queues)
+        for number, (name, layout) in enumerate(queues):
+            own = found[number * each : (number + 1) * each]
+            one = _counts_in(name, own, now_ns)
+            has_priorities = any(pair.key < layout.ready + _NO_PRIORITY for pair in own[0].kvs)
+            is_complete = is_alone or not (one.is_estimated or has_priorities)
+            counts += [one] if is_complete else await self._counts([(name, layout)])
+        return counts
+
+
+def _ranges(layout: Layout, now_ns: int, listed: int) -> list[rpc.RequestOp]:
+    return [
+        *(_range(prefix) for prefix in (layout.ready, layout.scheduled, layout.dead, layout.consumers)),
+        *(_range(prefix, limit=listed) for prefix in (layout.packs, layout.active)),
+        _range(layout.scheduled, layout.scheduled + stamp(now_ns + 1)),
+    ]
+
+
+def _levels(layout: Layout) -> list[rpc.RequestOp]:
+    """The first ready item of each priority."""
+    higher = (layout.ready + named(b"", None, priority) for priority in range(1, PRIORITY_MAX + 1))
+    return [_range(layout.ready + _NO_PRIORITY, end_of_prefix(layout.ready)), *map(_range, higher)]
+
+
+def _counts_in(name: str, found: Sequence[rpc.RangeResponse], now_ns: int) -> QueueCounts:
+    """`found` answers `_ranges`, and then `_levels` if those were read."""
+    ready, scheduled, dead, consumers, packs, active, due, *heads = found
+    items = {
+        "ready": ready.count + due.count + _items_in(packs) - packs.count,
+        "delayed": scheduled.count - due.count,
+        "active": _items_in(active),
+        "dead": dead.count,
+    }
+    times = (due_ns_of(name_in(pair.key)) for one in (due, *(heads or [ready])) for pair in one.kvs)
+    oldest = max(0, now_ns - min(filter(None, times), default=now_ns)) / SECOND_NS
+    return QueueCounts(name, items, packs.more or active.more, oldest, consumers.count)
 
 
 def _unused(label: str, prefixes: set[bytes]) -> str:
