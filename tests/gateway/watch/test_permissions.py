@@ -65,18 +65,19 @@ class SlowLink:
         return reply
 
 
-class Stream(GatheredResponses):
+class Stream:
     """A client that reads every response at once."""
 
     def __init__(self, server: GatewayServer, by: By | None) -> None:
-        super().__init__(lambda: None)
+        self._gathered = GatheredResponses(self._read)
         call = CallInfo(WATCH, HeaderFields([]))
         call.by = by
-        self._session = server._router.direct_stream_handlers[WATCH](call, self)
+        self._session = server._router.direct_stream_handlers[WATCH](call, self._gathered)
         self.responses: list[rpc.WatchResponse] = []
 
-    def send(self, messages: list[bytes]) -> None:
-        self.responses += map(rpc.WatchResponse.FromString, messages)
+    def _read(self) -> None:
+        self.responses += map(rpc.WatchResponse.FromString, self._gathered.messages)
+        self._gathered.messages.clear()
 
     async def ask(self, key: bytes, start: int) -> Stream:
         await until(lambda: not self._session.is_busy())
