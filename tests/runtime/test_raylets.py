@@ -7,12 +7,16 @@ from contextlib import ExitStack
 from unittest import mock
 
 import pytest
+from ray.exceptions import ActorUnavailableError
 
 from etcray.launching import supervisors
 from etcray.launching.nodes import awaiting_nodes
 from etcray.runtime import cut_tolerance, node_verdict, ray_private, ray_runtime, raylets
 from etcray.runtime.node_verdict import Contact, State, Verdict
+from etcray.transport.calls import AsyncCallLink
+from etcray.transport.ray import RayAddress
 from etcray.transport.reachability import Reachability
+from etcray_storage.protocol.types import MemberId
 from tests.waiting import wait_for
 
 
@@ -99,6 +103,20 @@ def test_calls_are_held_back_only_while_a_raylet_that_has_answered_is_silent(mon
 
     found = [is_cut_after_probes(is_there=one) for one in (False, True, False, True)]
     assert found == [False, False, True, False]
+
+
+def test_a_link_on_ray_names_the_host_whose_raylet_has_fallen_silent(monkeypatch):
+    monkeypatch.setattr(raylets, "answers", answers := mock.Mock(return_value=True))
+    address = RayAddress(mock.Mock(), "node", ("10.0.0.3", 1))
+    link = AsyncCallLink(MemberId(3), address)
+    wait_for(lambda: answers.called)
+    assert link.silent_host == ""
+
+    answers.return_value = False
+    wait_for(lambda: address.note_failure(ActorUnavailableError("cut", None)) or link.silent_host)
+    assert link.silent_host == "10.0.0.3"
+    answers.return_value = True
+    wait_for(lambda: not link.silent_host)
 
 
 def test_a_start_without_data_waits_for_silent_nodes_and_warns_if_they_stay_away(node, monkeypatch):

@@ -77,6 +77,9 @@ class Callee(Protocol):
 
     def is_local(self) -> bool: ...
 
+    def silent_host(self) -> str:
+        """See `link.AsyncLink.silent_host`."""
+
 
 class CallTransport:
     """See `link.PeerTransport`. Its addresses are `Callee`s."""
@@ -101,7 +104,6 @@ class CallTransport:
 class _Calling:
     problem: Final = ""
     """Always empty: Ray manages the addresses, and itself reports nodes that it cannot reach."""
-    silent_host: Final = ""
 
     def __init__(self, member: MemberId, address: Callee) -> None:
         self.member: Final = member
@@ -130,6 +132,10 @@ class AsyncCallLink(_Calling):
     def __init__(self, member: MemberId, address: Callee) -> None:
         super().__init__(member, address)
         self._connect()
+
+    @property
+    def silent_host(self) -> str:
+        return self._callee.silent_host()
 
     def redirect(self, address: Callee) -> None:
         if address != self._callee:

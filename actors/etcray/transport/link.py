@@ -96,8 +96,8 @@ class AsyncLink(_Addressed, Protocol):
 
     @property
     def silent_host(self) -> str:
-        """The address of the member's machine if that did not answer the last dial, not even with a refusal.
-        Empty otherwise, or if the transport cannot tell."""
+        """The address of the member's machine if that is silent, and otherwise empty. On `direct` it is
+        silent if the last dial got not even a refusal, and on `ray` if its raylet has stopped answering."""
 
     def call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
         """Start a call, possibly before it is awaited. Awaiting it may raise MemberUnreachableError, or never

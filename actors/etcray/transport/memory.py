@@ -22,6 +22,9 @@ class MemoryAddress:
     def is_local(self) -> bool:
         return True
 
+    def silent_host(self) -> str:
+        return ""
+
     def begin(self, kind: Kind, request: bytes) -> _MemoryCall:
         return _MemoryCall(self.handler, kind, request)
 

@@ -63,6 +63,11 @@ class RayAddress:
     def is_local(self) -> bool:
         return bool(self._node == ray.get_runtime_context().get_node_id())
 
+    def silent_host(self) -> str:
+        if self._raylet is None or self._reachability is None or not self._reachability.is_cut():
+            return ""
+        return self._raylet[0]
+
     def begin(self, kind: Kind, request: bytes) -> _RayCall:
         return _RayCall(self, self._submit(kind, request, ABANDONED_CALLS_MAX))
 

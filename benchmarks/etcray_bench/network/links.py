@@ -242,6 +242,9 @@ class _Callee:
     def is_local(self) -> bool:
         return self._callee.is_local()
 
+    def silent_host(self) -> str:
+        return self._callee.silent_host()
+
     def begin(self, kind: Kind, request: bytes) -> Pending:
         if self._connection.emulator.wiring is None:
             return self._callee.begin(kind, request)
