@@ -92,8 +92,7 @@ def new_figure() -> Figure:
 
 def width_of(axes: Axes) -> float:
     """About how wide the axes are, relative to the only axes of an ordinary figure."""
-    figure, place = axes.get_figure(root=True), axes.get_subplotspec()
-    assert figure is not None
+    figure, place = axes.figure.figure, axes.get_subplotspec()
     assert place is not None
     return float(figure.get_figwidth() / INCHES / place.get_geometry()[1])
 
