@@ -106,6 +106,15 @@ def test_queues_share_reads_unless_they_have_priorities_or_many_keys(server, mon
     assert ages[3] >= before.oldest_ready_seconds
 
 
+def test_a_full_shared_read_has_each_queues_own_counts(server):
+    """It has more ranges than a client's transaction may have."""
+    sizes = range(1, of_queues.QUEUES_PER_READ + 2)
+    client = server.client()
+    for size in sizes:
+        client.queue(f"{size:02}").put_many(range(size))
+    assert scrape(server)["etcray_queue_items"].values(state="ready") == list(sizes)
+
+
 def test_only_the_first_gateway_has_them_among_its_own_metrics(server):
     server.client().queue("a").put(1)
     assert names_in(scrape(server, "/metrics")) == ["a"]
