@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import socket
+import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,6 +20,7 @@ from etcray.cli.main import app, message_of
 from etcray.errors import ClusterNotFoundError
 from etcray.gateway.operations import feed
 from etcray.runtime import gateway_records, ray_connection, run_file
+from tests.cli.test_running_clusters import STATUS
 from tests.cli.test_status import cluster, record_gateway, run, without_ray
 from tests.transport.conftest import own_run_directory
 from tests.waiting import WAIT_SECONDS
@@ -126,6 +130,29 @@ def test_a_gateway_asks_the_members_while_it_waits_for_a_hung_supervisor(cluster
     monkeypatch.setattr(cluster.server.dispatcher, "statuses", noting)
     monkeypatch.setattr(cluster.server.feed, "supervisor", SimpleNamespace(status=status))
     assert "SupervisorDown" in cluster.get("/metrics/conditions/json")[1]
+
+
+@pytest.mark.slow
+def test_a_slow_join_is_waited_for_although_a_gateway_misses_the_supervisor(cluster, monkeypatch):
+    use_view, missed = sources._Gathering._use_view, threading.Event()
+
+    def use_view_at_the_deadline(gathering, *answer):
+        use_view(gathering, *answer)
+        monkeypatch.setattr(sources, "SECONDS", 0.0)
+        missed.set()
+
+    def steps(*_):
+        assert missed.wait(WAIT_SECONDS)
+        time.sleep(0.1)
+        yield STATUS
+
+    monkeypatch.setattr(sources, "SECONDS", WAIT_SECONDS)
+    monkeypatch.setattr(sources._Gathering, "_use_view", use_view_at_the_deadline)
+    monkeypatch.setattr(sources, "SHORTCUT_SECONDS", 0.0)
+    monkeypatch.setattr(through_ray, "_steps", steps)
+    monkeypatch.setattr(ray_connection, "check_reachable", lambda _: None)
+    record_gateway(cluster)
+    assert json.loads(run("--name=test", "--json")[1])["supervised"] is True
 
 
 FROZEN_RAY = """

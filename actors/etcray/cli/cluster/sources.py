@@ -48,9 +48,11 @@ SECONDS: Final = 3.8
 SHORTCUT_SECONDS: Final = 1.0
 """How long the gateways may take before Ray is joined as well."""
 JOIN_IMPORTS: Final = 2.5
-"""The time for joining Ray and asking the supervisor, as a multiple of the time for importing Ray."""
+"""The time for joining Ray, as a multiple of the time for importing it."""
+SUPERVISOR_SHARE: Final = 0.75
+"""The time that the supervisor gets once Ray is joined, as a share of the time until then."""
 SUPERVISOR_SECONDS: Final = 1.5
-"""The least time that the supervisor gets once Ray is joined."""
+"""The least of that time."""
 LOGIN_SECONDS: Final = 5.0
 VIEW_SECONDS: Final = 15.0
 GATEWAYS_ASKED_MAX: Final = 3
@@ -194,9 +196,8 @@ class _Gathering:
             self._requests.wait(shortcut if now < shortcut else self._deadline())
 
     def _deadline(self) -> float:
-        answers, usual = self._answers, self._begun + SECONDS
-        is_settled = answers.views or any(map(kinds.SUPERVISOR_DOWN.among, answers.public.values()))
-        return usual if is_settled else max(usual, self._ray_deadline)
+        """Ray is waited for even if a gateway misses the supervisor, since that gateway may only be slow."""
+        return max(self._begun + SECONDS, self._ray_deadline)
 
     # --- Ray ------------------------------------------------------------------------------------------
 
@@ -228,7 +229,7 @@ class _Gathering:
             answers.is_joined = step == "joined"
             is_client = answers.head.startswith(ray_connection.CLIENT_SCHEME)  # its server starts a process
             if answers.is_joined:
-                self._ray_deadline = max(self._ray_deadline, now + SUPERVISOR_SECONDS)
+                self._ray_deadline = now + max(SUPERVISOR_SECONDS, SUPERVISOR_SHARE * (now - asked))
             elif not is_client:
                 self._ray_deadline = min(self._ray_deadline, now + JOIN_IMPORTS * (now - asked))
             self._requests.start(partial(next, steps), partial(self._use_step, steps, asked))
