@@ -12,6 +12,7 @@ import pytest
 from msgspec.structs import replace
 from typer.testing import CliRunner
 
+from etcray.cli.cluster.screen import member_cells
 from etcray.cli.main import app
 from etcray.cluster import Cluster
 from etcray.errors import NotBackedUpError
@@ -228,3 +229,8 @@ def test_a_command_asks_the_cluster_of_that_name(
     assert told in done.stdout
     done = CliRunner().invoke(app, [*words, "--json"], catch_exceptions=False)
     assert json.loads(done.stdout), "and nothing of Ray's"
+
+
+def test_a_member_that_has_not_answered_since_its_start_shows_no_numbers():
+    opening = replace(STATUS.members[0], phase="opening", role="unknown", term=0, applied_index=0)
+    assert member_cells(opening)[2:5] == ["unknown", "?", "?"]

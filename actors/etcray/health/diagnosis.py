@@ -80,10 +80,10 @@ class Diagnosis(NamedTuple):
 
     @property
     def hidden(self) -> str:
-        """One line that counts the consequences; empty if there are none."""
+        """One line that names the consequences; empty if there are none."""
         words = {kinds.UNKNOWN.name: kinds.UNKNOWN.meaning}  # its name alone says nothing
         names = ", ".join(dict.fromkeys(words.get(one.name, one.name) for one in self.consequences))
-        return names and f"consequences: {names} ({len(self.consequences)} in `etcray status --json`)"
+        return names and f"consequences: {names} (details in `etcray status --json`)"
 
     @property
     def summary(self) -> list[str]:

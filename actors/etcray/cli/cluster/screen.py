@@ -254,7 +254,8 @@ def process_of(status: ClusterStatus, actor: ActorReport | SupervisorReport) -> 
 
 
 def member_cells(member: MemberReport) -> list[str]:
-    numbers = ["?", "?"] if member.is_silent else [str(member.term), str(member.applied_index)]
+    is_unknown = member.is_silent or (member.role == "unknown" and not member.term)
+    numbers = ["?", "?"] if is_unknown else [str(member.term), str(member.applied_index)]
     return [
         member.name,
         f"{member.id:x}",
