@@ -29,10 +29,11 @@ from etcray_bench.tables import Table, print_table
 
 EXIT_SOME_FAILED: Final = 1
 EXIT_INTERRUPTED: Final = 130
+VALUES_LISTED_MAX: Final = 20
 HEAD_BYTES: Final = 512
+"""This much of a file is enough to recognize a report or a database."""
 OWN_TITLES: Final = (b"<title>etcray laboratory", b"tEXtTitle\0etcray laboratory")
 """A report has one of these near its start: the first in HTML and SVG, the second in PNG."""
-"""This much of a file is enough to recognize a report or a database."""
 
 
 def show_list() -> None:
@@ -41,12 +42,15 @@ def show_list() -> None:
         name = experiment.name
         if experiment.command:
             name += f"\n(etcray experiment {experiment.command})"
-        listed = "\n".join(
-            f"{variable.name}={','.join(shown(value).replace(',', '_') for value in variable.values)}"
-            for variable in experiment.variables
-        )
+        listed = "\n".join(f"{one.name}={_listed(one.values)}" for one in experiment.variables)
         rows.append((name, experiment.question, listed))
     print_table(Table("", ("experiment", "question", "variables"), rows, 3))
+
+
+def _listed(values: Sequence[Value]) -> str:
+    first = ",".join(shown(value).replace(",", "_") for value in values[:VALUES_LISTED_MAX])
+    left = len(values) - VALUES_LISTED_MAX
+    return f"{first} and {left} more" if left > 0 else first
 
 
 def show_variables() -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from etcray.client import Client
+from etcray_bench.commands import running
 from etcray_bench.etcd import EtcdCluster
 from etcray_bench.load import Load, LoadResult, Progress, connection, run_load, show
 from etcray_bench.load.show import NOT_COMPILED, progress_text
@@ -196,3 +197,9 @@ def test_no_number_is_cut_where_the_operations_do_not_fit_side_by_side(
     assert "…" not in done.stdout
     assert done.stdout.count("latency in ms") == done.stdout.count("p99.99") > 1
     assert "renew-node" in done.stdout
+
+
+def test_the_list_of_experiments_shortens_long_rows(capsys):
+    running.show_list()
+    printed = capsys.readouterr().out
+    assert ("put-64" in printed, "Queue.put_new" in printed) == (True, False)
