@@ -41,6 +41,9 @@ FAILED_LIST = os.environ.pop("ETCRAY_TEST_FAILED_LIST", None)
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# While a thread is in grpcio, its fork handlers abort some children, such as those of a starting Ray.
+os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
+
 # Nobody cuts the power of the etcds to compare with; a killed one has what it wrote without a sync, too. Only
 # they are told: `etcray up` reads etcd's variables as well, and refuses this one.
 EtcdCluster.environment = {**os.environ, "ETCD_UNSAFE_NO_FSYNC": "true"}
