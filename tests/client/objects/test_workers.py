@@ -229,9 +229,11 @@ def test_bad_options_are_refused(timed, options):
 def test_stops_at_any_moment_use_no_attempt(timed):
     queue, rng = timed.queue("q", max_attempts=1), random.Random(1)
     ids = [queue.put(number) for number in range(150)]
+    longest = 0.03
     while not queue.join(0):
         with Worker(queue, double, concurrency=8):
-            time.sleep(rng.uniform(0, 0.03))
+            time.sleep(rng.uniform(0, longest))
+        longest *= 1.05  # on a busy machine, the first workers may all stop before they have claimed
         assert (queue.stats().active, queue.stats().consumers) == (0, 0)
     assert [queue.result(one) for one in ids] == list(range(0, 300, 2))
 
