@@ -53,6 +53,9 @@ PARTS: Final = {
     "stored": "the data and the backups of the releases before the newest",
     "repeats": "scenarios of .ci/run with a second transport, with more gateways, or on etcd itself",
     "options": "costly scenarios on Ray of what is not on by default, such as Ray Client or the dashboard",
+    "scenarios": "other costly scenarios on Ray, on which neither a guarantee nor the README rests",
+    "costly": "tests without Ray that take many seconds of CPU each",
+    "console": "the console in a browser; .ci/run has its keys, its login and its SQL",
     "installing": "need further installations with all development tools",
 }
 """The parts of `.ci/long` that pytest runs, and why their tests are not in `.ci/run`."""

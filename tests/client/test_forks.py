@@ -38,6 +38,7 @@ def running(etcd: EtcdCluster) -> Iterator[dict[str, subprocess.Popen[str]]]:
         process.communicate()
 
 
+@pytest.mark.long(part="costly")
 @pytest.mark.parametrize("program", forking.PROGRAMS, ids=lambda program: program.__name__)
 def test_clients_survive_forks(running: dict[str, subprocess.Popen[str]], program: Any) -> None:
     _, told = running[program.__name__].communicate(timeout=200)

@@ -64,6 +64,7 @@ def at_every_line(call, intrude, files=("etcray/client/", "header_compression"))
         yield
 
 
+@pytest.mark.long(part="costly")
 @pytest.mark.parametrize("is_connected", [True, False])
 def test_an_interrupt_harms_no_client(endpoint, prefix, is_connected):
     with Client(endpoint, 30) as kv, Client(endpoint, 30) as other, other.watch(prefix) as watch:
@@ -128,6 +129,7 @@ def test_a_client_can_be_used_and_closed_inside_a_call(endpoint, prefix, is_main
         work() if is_main else pool.submit(work).result()
 
 
+@pytest.mark.long(part="costly")
 def test_a_suspended_call_holds_up_no_other_thread(endpoint, prefix):
     """Also while it is in a library, which may hold a lock of the whole process."""
 

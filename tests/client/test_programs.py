@@ -16,6 +16,7 @@ def run(program, server):
     subprocess.run(command, check=True, timeout=240)
 
 
+@pytest.mark.long(part="costly")
 @pytest.mark.parametrize("program", programs.PLAIN)
 def test_a_plain_program(program, local_server):
     run(program, local_server)

@@ -65,6 +65,7 @@ def check(cluster: Cluster, files: dict[bytes, bytes]) -> None:
         assert client.range("/etc/", prefix=True, count_only=True).revision == 1 + len(files)
 
 
+@pytest.mark.long(part="scenarios")
 def test_every_file_below_etc_survives_a_leader_kill_a_restart_and_a_kill_of_everything(
     tmp_path: Path,
 ) -> None:

@@ -27,6 +27,7 @@ def etcray(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 
 
+@pytest.mark.long(part="scenarios")
 def test_the_command_in_the_alarm_frees_a_disk_that_the_history_filled(tmp_path: Path) -> None:
     name = f"full{os.getpid()}"
     with small_disk(tmp_path / "disk", 1200) as disk:

@@ -151,6 +151,7 @@ def test_behind_a_firewall_ray_serves_and_direct_names_the_port_that_it_needs(ho
     serves_everywhere()
 
 
+@pytest.mark.long(part="scenarios")
 @pytest.mark.timeout(360)  # its last start waits 60 s for the lost head's disk
 def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(
     hosts: Hosts, tmp_path: Path

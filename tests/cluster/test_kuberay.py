@@ -68,10 +68,11 @@ def test_the_manifest_matches_kuberays_schema(documents: list[dict[str, Any]]) -
     schema = strict(json.loads(gzip.decompress(SCHEMA.read_bytes())))
     schema["properties"]["metadata"] = {"type": "object"}
     (cluster,) = [one for one in documents if one["kind"] == "RayCluster"]
-    jsonschema.validate(cluster, schema)
+    validator = jsonschema.Draft202012Validator(schema)  # `validate` would spend seconds on the schema itself
+    validator.validate(cluster)
     cluster["spec"]["workerGroupSpecs"][0]["template"]["spec"]["hostnames"] = "wrong"
     with pytest.raises(jsonschema.ValidationError, match="hostnames"):
-        jsonschema.validate(cluster, schema)
+        validator.validate(cluster)
 
 
 def test_each_worker_has_a_volume_and_is_behind_the_service_and_the_budget(documents):

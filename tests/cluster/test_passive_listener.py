@@ -38,6 +38,7 @@ def hosts():
     machine.end()
 
 
+@pytest.mark.long(part="options")
 @pytest.mark.timeout(600)
 def test_no_value_token_or_private_key_crosses_the_network_in_the_clear(hosts, tmp_path):
     ray = hosts.start_ray(1, 2)

@@ -20,6 +20,7 @@ def run(*arguments: str) -> None:
     assert done.stdout.splitlines()[-1] == "done"
 
 
+@pytest.mark.long(part="scenarios")
 def test_a_program_that_launches_clusters_uses_ray_before_and_after(tmp_path: Path) -> None:
     run("launch", str(tmp_path))
 

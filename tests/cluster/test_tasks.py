@@ -22,6 +22,7 @@ def kv(cluster):
         yield client
 
 
+@pytest.mark.long(part="scenarios")
 def test_sockets_threads_and_leases_do_not_grow_with_the_tasks(cluster):
     assert list(tasks.soak(cluster, 600, at_once=2))[-1].startswith("600 tasks")
 

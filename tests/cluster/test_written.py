@@ -20,6 +20,7 @@ from tests.waiting import wait_for
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 
+@pytest.mark.long(part="scenarios")
 def test_members_come_and_go_and_all_are_killed_and_nothing_is_missed(tmp_path: Path) -> None:
     with Cluster.launch(
         nodes=3,

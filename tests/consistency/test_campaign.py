@@ -66,6 +66,7 @@ def test_a_history_is_strictly_serializable_with_frequent_compactions(tmp_path: 
     assert result.compactions > 5 * len(faults)
 
 
+@pytest.mark.long(part="scenarios")
 def test_members_hold_the_same_after_every_kill(tmp_path: Path) -> None:
     result = kill_cycles.run_cycles(4, seed=1, output=tmp_path / "cycles.jsonl")
     assert result.ok, kill_cycles.describe(result)

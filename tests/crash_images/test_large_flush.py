@@ -43,8 +43,8 @@ READ_ALL = "SELECT count(*), bit_xor(hash(revisions)) FROM revisions"
 SYNCED = "only what was synced"
 
 
+@pytest.mark.long(part="larger")
 @pytest.mark.skipif(compiler() is None, reason="recording needs a C compiler")
-@pytest.mark.slow
 @pytest.mark.parametrize("count", [FLUSH_ROWS + 7, 30], ids=["many rows", "large values"])
 def test_a_large_flush_is_there_as_a_whole_or_not_at_all(tmp_path: Path, is_long: bool, count: int) -> None:
     revisions = (1, 6, 6 + count)  # when first opened, after the small flush, and after the large one

@@ -66,6 +66,7 @@ def member_of(machine):
     return json.loads(machine.run("etcray status --json 2>/dev/null"))["members"][0]
 
 
+@pytest.mark.long(part="options")
 def test_a_job_ships_etcray_keeps_its_data_out_of_the_cache_and_leaves_a_cluster_that_heals(tmp_path):
     with Machine(tmp_path) as machine:
         start_bare_ray(machine)
@@ -230,6 +231,7 @@ def put_through(hosts, number):
     hosts.run(1, "etcray", "put", "a", "1", f"--endpoints={Hosts.address(number)}", "--command-timeout=120")
 
 
+@pytest.mark.long(part="options")
 def test_a_node_that_joins_later_gets_the_package(hosts, tmp_path):
     python_without(tmp_path / "bare", "etcray")
     address = hosts.start_ray(1)
@@ -241,6 +243,7 @@ def test_a_node_that_joins_later_gets_the_package(hosts, tmp_path):
     put_through(hosts, 3)
 
 
+@pytest.mark.long(part="options")
 def test_members_are_recognised_without_their_launcher_and_without_their_head(hosts):
     up = up_on_host_2(hosts, hosts.start_ray(1, 2))
     launcher = json.loads(hosts.run(1, *up, "--json"))["process_id"]

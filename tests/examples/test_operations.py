@@ -14,6 +14,7 @@ from tests.manual.markdown import DOCS
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
 
+@pytest.mark.long(part="scenarios")
 def test_the_resumable_job_goes_on_after_a_power_loss(tmp_path):
     job = (DOCS / "examples/resumable_job.py").read_text()
     with Machine(tmp_path) as machine:
@@ -27,6 +28,7 @@ def test_the_resumable_job_goes_on_after_a_power_loss(tmp_path):
         assert machine.python(job).endswith(f"{sum(n * n for n in range(2_000))}\n")
 
 
+@pytest.mark.long(part="scenarios")
 def test_every_kind_of_restore(machine, one_member):
     require_etcdctl()
     assert "cluster default: revisions 1 to 2" in machine.run(example("backup.md", "backup --check"))
@@ -109,6 +111,7 @@ def check_that_a_lost_root_password_is_reset(machine):
     assert "invalid auth token" in machine.run('! etcray get greeting --auth-jwt-token "$token"')
 
 
+@pytest.mark.long(part="options")
 def test_security(machine):
     authority = Authority(machine.home)
     authority.issue("server", "DNS:db.example")

@@ -96,7 +96,7 @@ def in_metrics(text):
     return as_seen(found), page["etcray_healthy"].value()
 
 
-@pytest.mark.slow
+@pytest.mark.long(part="costly")
 @pytest.mark.parametrize(
     "failure",
     FAILURES,

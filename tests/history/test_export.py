@@ -120,6 +120,7 @@ def shell(database, *arguments):
     return done.stdout
 
 
+@pytest.mark.long(part="costly")
 @pytest.mark.parametrize("error_ms", [YEAR, BOOT_IN_1970])
 def test_an_export_refuses_the_times_that_a_wrong_clock_hides(history, error_ms):
     world = World(now_ms=wall_ms() - HOUR)

@@ -39,7 +39,7 @@ def rows(keys, mains, *, is_deleted):
 @pytest.mark.parametrize(
     ("count", "key_bytes"),
     [
-        (160, MIB),
+        pytest.param(160, MIB, marks=pytest.mark.long(part="costly")),
         pytest.param(1_000_000, 80, marks=pytest.mark.long(part="gigabytes")),
         pytest.param(
             2_200,

@@ -86,6 +86,7 @@ def test_a_launcher_in_a_joined_ray_is_upgraded_and_then_stops_its_cluster(tmp_p
         nodes.kill_everything()
 
 
+@pytest.mark.long(part="scenarios")
 def test_it_survives_a_logout_upgrades_and_the_death_of_its_ray(tmp_path, systemd):
     name = f"--name=service-{os.getpid()}"
     with socket.create_server(("127.0.0.1", 0)) as free:  # a fixed port: a restart must find it free again

@@ -47,7 +47,7 @@ def sending_nothing(directory):
         assert set(recorder.output.split()) == {"recording", f"{ROUTER}:9"}
 
 
-@pytest.mark.parametrize("option", ["", "--dashboard"])
+@pytest.mark.parametrize("option", ["", pytest.param("--dashboard", marks=pytest.mark.long(part="options"))])
 def test_up_sends_nothing(tmp_path, option):
     with sending_nothing(tmp_path) as machine:
         up = machine.start(f"{AS_A_USER} etcray up --nodes 1 {option}", until="endpoint 127.0.0.1:2379")

@@ -194,9 +194,8 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
-@pytest.mark.parametrize(
-    ("count", "rate"), [(300, 100), pytest.param(10_000, 250, marks=pytest.mark.long(part="larger"))]
-)
+@pytest.mark.long(part="larger")
+@pytest.mark.parametrize(("count", "rate"), [(300, 100), (10_000, 250)])
 def test_a_job_that_is_killed_twice_keeps_an_apis_limit_and_repeats_no_committed_call(
     cluster, tmp_path, count, rate
 ):

@@ -538,6 +538,7 @@ def test_serve_replicas_share_a_limit_also_if_the_api_fails(tmp_path, outcome, s
     assert min(times[10:] - times[:-10]) > 0.95  # a replica can be preempted before it reads the clock
 
 
+@pytest.mark.long(part="scenarios")
 def test_the_demonstrations_run(cluster):
     report = asyncio.run(waiters.run(cluster.endpoints, waiters=30, permits=3, ttl=2))
     assert 1 <= report.most_holders <= 3

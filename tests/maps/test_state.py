@@ -85,6 +85,7 @@ def objects():
         yield names["OBJECTS"]
 
 
+@pytest.mark.long(part="costly")
 def test_unchanged_objects_have_the_same_hashes_in_two_processes():
     program = f"{OBJECTS}\nfrom tests.maps.test_state import hashes\n"
     program += "for one in OBJECTS.items(): print(hashes(one[1]), one[0])"

@@ -45,7 +45,7 @@ def many_long_keys(writer):
     ("write", "version"),
     [
         pytest.param(long_keys, versions.NEWEST, marks=pytest.mark.long(part="larger")),
-        (many_long_keys, versions.NEWEST),
+        pytest.param(many_long_keys, versions.NEWEST, marks=pytest.mark.long(part="costly")),
         (large_response, 4),
     ],
     ids=["1 MB keys, deleted", "30 kB keys", "50 MB in a session"],
@@ -75,6 +75,7 @@ def test_what_was_accepted_goes_through_every_operation(tmp_path, monkeypatch, w
         assert hash_of(again.leader(), revision) == expected
 
 
+@pytest.mark.long(part="costly")
 @pytest.mark.parametrize(("name", "listed"), [("long_keys", None), ("large_response", b"yes")])
 def test_a_directory_that_2d906fa4_could_not_open_serves(tmp_path, name, listed):
     with tarfile.open(Path(__file__).with_name(f"{name}_by_2d906fa4.tar.xz")) as tar:

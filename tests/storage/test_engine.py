@@ -144,7 +144,7 @@ def test_a_statement_has_no_effect_if_the_limit_cannot_be_lifted(engine, method,
     assert engine.query(LIMIT) == [("80.0 MiB",)]
 
 
-@pytest.mark.slow
+@pytest.mark.long(part="costly")
 def test_no_write_has_a_limit_beside_reads_that_exhaust_it(tmp_path):
     is_over = Event()
 

@@ -17,6 +17,7 @@ from tests.stress.rounds import Round
 VALUES = random.Random(1)
 
 
+@pytest.mark.long(part="scenarios")
 @pytest.mark.cluster
 @pytest.mark.timeout(900)
 def test_a_minute_of_everything_at_once(tmp_path):

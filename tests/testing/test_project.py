@@ -103,6 +103,7 @@ def test_a_run_without_the_fixture_loads_no_server(project):
     assert "1 passed" in run(project, sys.executable, "-W", "error", "-c", program)
 
 
+@pytest.mark.long(part="costly")
 def test_a_type_checker_mypy_finds_exactly_the_marked_errors(project):
     assert "6 source files" in run(project, sys.executable, "-m", "mypy", "--strict", "job.py", "tests")
 
@@ -118,6 +119,7 @@ def pages_as_modules() -> dict[str, str]:
     return modules
 
 
+@pytest.mark.long(part="costly")
 def test_mypy_accepts_the_examples_of_the_manual(project: Path) -> None:
     """With the flags of the test above, so that mypy reuses its cache."""
     programs = {path.name: path.read_text() for path in (DOCS / "examples").glob("*.py")}

@@ -18,7 +18,7 @@ from tests.addons.console.browser import Browser, Page
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.gateway.operations.planning_supervisor import PlanningSupervisor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long(part="console")
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ import pytest
 from tests.addons.console.browser import Browser, Page
 from tests.gateway.metrics.served_cluster import ServedCluster
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long(part="console")
 
 ZONE = ZoneInfo("America/Los_Angeles")
 SECONDS = {"ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86400}

@@ -14,7 +14,7 @@ from tests.addons.console.test_time import rows_of
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.history.test_change_log import INCIDENT
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long(part="console")
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -11,7 +11,7 @@ from tests.addons.console.browser import Page
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long(part="console")
 
 QUERIES = "/etcray/console/queries/"
 TOP = "dialog:last-of-type"

@@ -17,7 +17,7 @@ from tests.addons.console.browser import Page
 from tests.benchmarks.laboratory.synthetic import point, repeated, run_of, sample, write_run
 from tests.benchmarks.laboratory.test_pictures import simulated
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long(part="console")
 
 
 def measured(rates: dict[int, float], retries: float) -> Run:

@@ -14,7 +14,7 @@ from tests.addons.console.served import served_console
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.gateway.operations.planning_supervisor import PlanningSupervisor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long(part="console")
 
 
 def test_the_console_keeps_working_when_the_leader_dies(browser: Browser, tmp_path: Path) -> None:

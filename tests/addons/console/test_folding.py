@@ -11,7 +11,7 @@ import pytest
 
 from tests.addons.console.browser import Page
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long(part="console")
 
 CONTROLLER = "kube-controller-manager"
 KINDS = ("Deployment", "StatefulSet", "DaemonSet")

@@ -12,7 +12,7 @@ from tests.addons.console.browser import Page
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.history.test_log_arguments import reveals, secret
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long(part="console")
 
 LONG_TTL = deadlines.of_ttl(900_000)
 

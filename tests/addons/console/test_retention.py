@@ -13,7 +13,7 @@ from tests.addons.console.browser import Page
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.history.test_retention import settle
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long(part="console")
 
 
 def test_a_kept_prefix_has_its_whole_past_and_dropped_changes_are_told(

@@ -67,6 +67,7 @@ def test_a_user_logs_in_and_sees_only_permitted_keys(browser: Browser, address: 
     page.close()
 
 
+@pytest.mark.long(part="console")
 @pytest.mark.parametrize(
     ("user", "password", "writable"),
     [("bob", "word", ()), ("eve", "word", ("",)), ("ann", "word", ("", "2")), ("root", "top", ("", "2"))],

@@ -17,7 +17,7 @@ from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.history.test_log_arguments import reveals, secret
 from tests.storage.kubernetes.scenario import recorded
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long(part="console")
 
 
 @pytest.fixture(scope="module")

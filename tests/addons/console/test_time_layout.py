@@ -6,7 +6,7 @@ import pytest
 
 from etcray import Client
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long(part="console")
 
 BARS = """[...document.querySelectorAll('.writes [title*=writes]')].map(
     (bar) => [bar.title, bar.firstChild.getBoundingClientRect().height])"""

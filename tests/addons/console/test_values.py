@@ -15,7 +15,7 @@ from tests.addons.console.browser import Page
 from tests.storage.kubernetes.samples import CASES, NOT_OBJECTS, nested
 from tests.storage.kubernetes.scenario import recorded
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long(part="console")
 
 PIECES = (
     *(

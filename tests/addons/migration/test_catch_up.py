@@ -352,6 +352,7 @@ def test_a_copy_knows_whether_it_has_readable_secrets(tmp_path, etcd, source, va
         assert until(served, "retrying").readable_secrets == SECRETS * is_readable
 
 
+@pytest.mark.long(part="options")
 @pytest.mark.cluster
 def test_a_real_copy_warns_drops_and_follows_after_an_automatic_restore(tmp_path, etcd, source):
     planted, exposed = Planted(source), "/kubernetes.io/secrets/shop/db"

@@ -67,9 +67,12 @@ def outcome(port, sql, milliseconds):
     return CODES.get(state, {"invalid"} if state[:2] in ("08", "0A", "22", "26", "42") else set()), told
 
 
-# The sandbox's own test has the same memory limits, and each of these statements may cost a new worker.
+# The sandbox's own test has the same statements, and each of these may cost a new worker.
+COSTLY = ("huge", "length", "nesting", "slow", "writes")
+
+
 @pytest.mark.parametrize(
-    "group", [pytest.param(one, marks=REPEAT) if one == "huge" else one for one in GROUPS]
+    "group", [pytest.param(one, marks=REPEAT) if one in COSTLY else one for one in GROUPS]
 )
 def test_hostile_statements_are_refused_or_stopped_and_change_nothing(target, port, group):  # noqa: F811
     before, wrong = target.files(), []

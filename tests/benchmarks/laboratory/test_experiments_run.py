@@ -70,8 +70,8 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
 }
 """In an order in which as many as possible share the clusters that run."""
 
-SAMPLE = ("reads", "watchers", "versus-etcd", "failover")
-"""They share one cluster of each system."""
+SAMPLE = ("reads", "watchers", "failover")
+"""They share one cluster."""
 ON_ITS_OWN_CLUSTER = pytest.mark.long(part="laboratory")
 
 

@@ -68,6 +68,7 @@ def wait_for_points(path: Path, count: int, process: subprocess.Popen[bytes]) ->
         time.sleep(0.05)
 
 
+@pytest.mark.long(part="costly")
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_sweep_goes_on_where_it_was(tmp_path: Path, how: signal.Signals) -> None:
     require_etcd()

@@ -83,7 +83,7 @@ def test_a_relay_takes_the_calls_of_many_gateways_from_the_leader():
     assert relayed.utilization["leader CPU"] < 0.25
 
 
-@pytest.mark.slow
+@pytest.mark.long(part="costly")
 def test_at_the_limit_of_gateways_all_followers_relay():
     options = {"members": 5, "gateways": GATEWAYS_MAX, "clients": GATEWAYS_MAX}
     outcome = simulate(configuration_of(options), costs_of(leader=Cost(batch=0.0001)), rounds=1)

@@ -92,6 +92,7 @@ def test_operations_that_were_due_when_the_generator_was_late_count_too(server: 
     assert abs(result.flow.offered - 200.0 * result.seconds) <= 1
 
 
+@pytest.mark.long(part="costly")
 @in_turns("put", "kubernetes", "ycsb-e", "lease")
 def test_several_processes_are_one_load(server: str, workload: str) -> None:
     result, edges, reports = run_answered(short_load(server, workload, processes=2, seconds=0.6))

@@ -73,6 +73,7 @@ def large(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory
 
 
+@pytest.mark.long(part="costly")
 def test_queries_find_what_they_want_before_they_hold_values(large: Path) -> None:
     opened = open_store(large)
     answers = []
@@ -92,6 +93,7 @@ def test_queries_find_what_they_want_before_they_hold_values(large: Path) -> Non
     assert [answer for answer in answers if answer[1]] == []
 
 
+@pytest.mark.long(part="costly")
 def test_forgetting_goes_step_by_step_and_none_takes_more_memory_than_the_first(
     large: Path, tmp_path: Path
 ) -> None:

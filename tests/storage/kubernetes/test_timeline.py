@@ -78,6 +78,7 @@ def expected(changes, kind, name, namespace, manager, show, newest):
     return shown[-newest:], hidden
 
 
+@pytest.mark.long(part="seeds")
 def test_a_search_finds_what_the_model_finds(generated):
     rng, store, model, changes = generated
     times = {row.main: row.time_ms for row in model.rows}

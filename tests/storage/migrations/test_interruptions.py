@@ -50,6 +50,7 @@ os._exit(0)
 AT_EVERY_STEP = ("everything", "only what was synced", "no unsynced name")
 
 
+@pytest.mark.long(part="larger")
 @pytest.mark.skipif(compiler() is None, reason="recording needs a C compiler")
 @pytest.mark.parametrize("kind", OLD)
 def test_power_loss_at_any_step_loses_nothing(tmp_path: Path, is_long: bool, kind: str) -> None:
@@ -102,6 +103,7 @@ def fill_disk(patch: pytest.MonkeyPatch, steps: int, ballast: Path) -> list[str]
     return failed
 
 
+@pytest.mark.long(part="costly")
 @pytest.mark.parametrize("kind", OLD)
 def test_full_disk_at_any_step_is_no_damage(tmp_path: Path, monkeypatch, kind: str) -> None:
     OLD[kind](tmp_path / "old")

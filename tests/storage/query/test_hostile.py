@@ -108,7 +108,10 @@ def test_the_corpus_is_large_and_has_nothing_twice() -> None:
     assert len({hostile.sql for hostile in CORPUS}) == len(CORPUS)
 
 
-@pytest.mark.parametrize("group", GROUPS)
+@pytest.mark.parametrize(
+    "group",
+    [pytest.param(one, marks=pytest.mark.long(part="costly")) if one == "huge" else one for one in GROUPS],
+)
 def test_hostile_statements_are_refused_or_stopped_and_change_nothing(target: Target, group: str) -> None:
     secret_of_the_caller = [SECRET]
     before, resident = target.files(), resident_mib()

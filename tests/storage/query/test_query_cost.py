@@ -54,6 +54,7 @@ def store(tmp_path_factory):
     opened.close()
 
 
+@pytest.mark.long(part="costly")
 @pytest.mark.parametrize("readable", [None, [(b"/a", b"/b"), (b"cold", b"cole")]], ids=["root", "user"])
 @pytest.mark.parametrize(
     ("sql", "parts_max"),
@@ -165,6 +166,7 @@ def run(store, pool, sql):
         snapshot.release()
 
 
+@pytest.mark.long(part="costly")
 def test_a_query_spills_up_to_its_limit(tmp_path):
     store = open_store(tmp_path)
     for spill_mib, threads, code in ((0, 1, "out_of_memory"), (2, 1, "out_of_memory"), (1024, 2, "")):
