@@ -106,8 +106,10 @@ def test_a_long_chain_of_calls_counts_to_its_end(load):
 @pytest.mark.parametrize(
     "arguments",
     [
-        "10000 attr sortedcontainers",
-        pytest.param("10000 click yaml jsonschema markdown_it jwt", marks=pytest.mark.long(part="costly")),
+        pytest.param(
+            "10000 attr click yaml jsonschema sortedcontainers markdown_it jwt",
+            marks=pytest.mark.long(part="costly"),
+        ),
         pytest.param("1 attr click yaml jsonschema markdown_it jwt", marks=pytest.mark.long(part="larger")),
         pytest.param("10000 pydantic requests attr click", marks=pytest.mark.long(part="larger")),
     ],
