@@ -10,6 +10,7 @@ of the time that importing Ray took, which depends on nothing but this machine.
 
 from __future__ import annotations
 
+import math
 import sys
 import threading
 import time
@@ -48,11 +49,11 @@ SECONDS: Final = 3.8
 SHORTCUT_SECONDS: Final = 1.0
 """How long the gateways may take before Ray is joined as well."""
 JOIN_IMPORTS: Final = 2.5
-"""The time for joining Ray, as a multiple of the time for importing it."""
+"""The time for joining Ray and asking the supervisor, as a multiple of the time for importing Ray."""
 SUPERVISOR_SHARE: Final = 0.75
-"""The time that the supervisor gets once Ray is joined, as a share of the time until then."""
+"""The least time that the supervisor gets once Ray is joined, as a share of the time until then."""
 SUPERVISOR_SECONDS: Final = 1.5
-"""The least of that time."""
+"""The same in seconds."""
 LOGIN_SECONDS: Final = 5.0
 VIEW_SECONDS: Final = 15.0
 GATEWAYS_ASKED_MAX: Final = 3
@@ -164,6 +165,8 @@ class _Gathering:
         self._is_ray_asked = place is None or place.error is not None
         self._ray_deadline = 0.0
         """Until when a question to Ray is waited for; 0 if none is open."""
+        self._confirmed_at = math.inf
+        """When the joined Ray's silence confirms that the supervisor is down."""
         self._begun = time.monotonic()
         head = "" if place is None else place.head
         self._answers = Answers(gateways.name, head, head and f"no Ray answers at {head}: {NO_ANSWER}")
@@ -196,8 +199,12 @@ class _Gathering:
             self._requests.wait(shortcut if now < shortcut else self._deadline())
 
     def _deadline(self) -> float:
-        """Ray is waited for even if a gateway misses the supervisor, since that gateway may only be slow."""
-        return max(self._begun + SECONDS, self._ray_deadline)
+        answers, usual = self._answers, self._begun + SECONDS
+        if any(view.supervised for view in answers.views.values()):
+            return usual
+        # A gateway that misses the supervisor may only be slow, so Ray has to confirm that.
+        is_missed = answers.views or any(map(kinds.SUPERVISOR_DOWN.among, answers.public.values()))
+        return max(usual, min(self._ray_deadline, self._confirmed_at) if is_missed else self._ray_deadline)
 
     # --- Ray ------------------------------------------------------------------------------------------
 
@@ -229,7 +236,8 @@ class _Gathering:
             answers.is_joined = step == "joined"
             is_client = answers.head.startswith(ray_connection.CLIENT_SCHEME)  # its server starts a process
             if answers.is_joined:
-                self._ray_deadline = now + max(SUPERVISOR_SECONDS, SUPERVISOR_SHARE * (now - asked))
+                self._confirmed_at = now + max(SUPERVISOR_SECONDS, SUPERVISOR_SHARE * (now - asked))
+                self._ray_deadline = max(self._ray_deadline, self._confirmed_at)
             elif not is_client:
                 self._ray_deadline = min(self._ray_deadline, now + JOIN_IMPORTS * (now - asked))
             self._requests.start(partial(next, steps), partial(self._use_step, steps, asked))
