@@ -4,7 +4,7 @@
     none, or `quick`    takes up to about 0.3 s                         the README's command, and so `.ci/run`
     `slow`              takes longer, or needs the extra `dev`          `.ci/run`
     `cluster`           starts Ray                                      `.ci/run`, on the compiled wheel
-    `long(part=NAME)`   is a campaign, or needs a large program         `.ci/long NAME`
+    `long(part=NAME)`   is a campaign, costly, or needs a large program `.ci/long NAME`
 
 `long` outranks the other markers, and `quick` outranks `slow` and `cluster`. pytest deselects `long` tests
 unless it is given `--long`.
@@ -53,7 +53,7 @@ PARTS: Final = {
     "stored": "the data and the backups of the releases before the newest",
     "repeats": "scenarios of .ci/run with a second transport, with more gateways, or on etcd itself",
     "options": "costly scenarios on Ray of what is not on by default, such as Ray Client or the dashboard",
-    "scenarios": "other costly scenarios on Ray, on which neither a guarantee nor the README rests",
+    "scenarios": "other costly scenarios on Ray",
     "costly": "tests without Ray that take many seconds of CPU each",
     "console": "the console in a browser; .ci/run has its keys, its login and its SQL",
     "installing": "need further installations with all development tools",

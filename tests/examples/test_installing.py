@@ -79,7 +79,7 @@ while True:
 """
 
 
-@pytest.mark.long(part="options")
+@pytest.mark.long(part="installing")
 @pytest.mark.skipif(os.geteuid() != 0, reason="useradd needs root")
 def test_the_service(checkout):
     """The machine has no systemd, so the test starts the unit's command as systemd would."""
